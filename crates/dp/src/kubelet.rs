@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use higuma_model::spec::TransparentProxying;
 use higuma_serve::axum::Router;
-use higuma_serve::axum::extract::{Path, State};
+use higuma_serve::axum::extract::{Path, Query, State};
 use higuma_serve::axum::routing::get;
 use higuma_serve::{HttpServer, Metrics, Readiness, diagnostics, listen};
 use http::{HeaderName, HeaderValue, StatusCode};
@@ -27,8 +27,8 @@ const MAX_CONNECTIONS: usize = 64;
 /// Shorter than the timeout of the startup probe.
 const START_TIMEOUT: Duration = Duration::from_secs(8);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The lifetime of an HTTP connection between proxies.
-const CALLERS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The default lifetime of an HTTP connection between proxies, and 2 s for its last requests.
+const CALLERS_TIMEOUT: Duration = Duration::from_secs(12);
 const CALLERS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Concurrent requests to the zone that callers of `/drained` can cause.
 const MAX_DRAINS: usize = 16;
@@ -73,6 +73,12 @@ enum Protocol {
     Https,
     Tcp,
     Grpc,
+}
+
+#[derive(Deserialize)]
+struct DrainQuery {
+    /// The share of the pod's grace period that the hook may use, in seconds.
+    timeout: Option<u32>,
 }
 
 struct Kubelet {
@@ -145,7 +151,12 @@ async fn started(State(kubelet): State<Arc<Kubelet>>) -> (StatusCode, String) {
 }
 
 /// Responds once callers have stopped sending requests to the pod. It only waits and changes nothing.
-async fn drained(State(kubelet): State<Arc<Kubelet>>) {
+async fn drained(State(kubelet): State<Arc<Kubelet>>, Query(query): Query<DrainQuery>) {
+    let limit = Duration::from_secs(query.timeout.unwrap_or(u32::MAX).into());
+    drop(timeout(limit, wait_for_drain(&kubelet)).await);
+}
+
+async fn wait_for_drain(kubelet: &Kubelet) {
     let confirmed = async {
         let _permit = kubelet.drains.acquire().await;
         for address in kubelet.control_plane.addresses().iter() {
@@ -159,7 +170,7 @@ async fn drained(State(kubelet): State<Arc<Kubelet>>) {
     // An ingress pins a connection to this pod, so a caller in another zone uses it until it ends.
     let disconnected = async {
         let _poller = kubelet.poller.lock().await;
-        while kubelet.admin.has_http_callers().await == Ok(true) {
+        while kubelet.admin.has_http_callers().await != Ok(false) {
             sleep(CALLERS_POLL_INTERVAL).await;
         }
     };

@@ -1,10 +1,10 @@
 //! Untyped access to the API server. Callers keep only the fields that they need.
 
 use anyhow::Context as _;
-use higuma_model::Kind;
+use higuma_model::{Document, Kind};
 use kube::api::{Api, ApiResource, DynamicObject};
 use kube::{Client, Config};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Kuma's API group and version.
 pub(crate) const GROUP: &str = "kuma.io";
@@ -100,4 +100,18 @@ pub(crate) fn switch(value: &str) -> Option<bool> {
 /// Splits a comma-separated annotation.
 pub(crate) fn split(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// Parses and validates the annotation `kuma.io/reachable-backends`. Returns null if it is empty.
+pub(crate) fn reachable_backends(yaml: &str) -> Result<Value, String> {
+    if yaml.trim().is_empty() {
+        return Ok(Value::Null);
+    }
+    let backends: Value = serde_saphyr::from_str(yaml).map_err(|_| "invalid YAML".to_owned())?;
+    let settings = json!({"reachableBackends": backends});
+    let networking = json!({"address": "192.0.2.1", "transparentProxying": settings});
+    let document =
+        Document::parse(json!({"type": "Dataplane", "name": "a", "networking": networking}));
+    let checked = document.and_then(|document| higuma_model::check(&document, true));
+    checked.map(|_| backends).map_err(|violations| violations[0].to_string())
 }

@@ -8,7 +8,7 @@ use higuma_model::spec::{
 use higuma_model::{Document, Key, Kind, Labels, Resource, Snapshot, labels, render};
 use serde_json::{Value, json};
 
-use crate::api::{port, split, switch};
+use crate::api::{port, reachable_backends, split, switch};
 use crate::cluster::Cluster;
 use crate::objects::{ALLOWED_SERVICES, PROTOCOLS, Pod, SERVICE_NAME, Service, ServicePort};
 use crate::placement::Placement;
@@ -60,8 +60,8 @@ pub struct PodProxy {
     pub document: Document,
     /// The settings that were ignored, and why.
     pub problems: Vec<String>,
-    /// Whether the pod is terminating, but stays ready until the store has its replacement as ready.
-    /// If so, the resource must be derived again when the store changes.
+    /// Whether the pod is terminating and stored as ready, but its replacement is not. If so, the
+    /// resource must be derived again when the store changes.
     pub awaits_replacement: bool,
 }
 
@@ -93,7 +93,8 @@ impl PodIdentity {
 
 impl Cluster {
     /// Returns the resource for the proxy `key`, which the pod [may run](PodIdentity::may_run).
-    /// While the pod's cluster cannot be watched, that is the stored one.
+    /// While the pod's cluster cannot be watched, that is the stored one. With `may_wait`, a pod stays
+    /// ready while it [awaits its replacement](PodProxy::awaits_replacement).
     ///
     /// # Errors
     /// Fails if the pod is unknown, is not in the proxy's mesh, or lacks an address.
@@ -102,6 +103,7 @@ impl Cluster {
         identity: &PodIdentity,
         key: &Key,
         snapshot: &Snapshot,
+        may_wait: bool,
     ) -> Result<PodProxy, PodError> {
         if self.uid().is_none_or(|uid| **uid != *identity.cluster) {
             return stored_proxy(identity, snapshot.get(key).map(AsRef::as_ref));
@@ -116,6 +118,7 @@ impl Cluster {
             snapshot,
             identity,
             pod,
+            may_wait,
             problems: Vec::new(),
             awaits_replacement: false,
         };
@@ -202,6 +205,7 @@ struct Builder<'a> {
     snapshot: &'a Snapshot,
     identity: &'a PodIdentity,
     pod: &'a Pod,
+    may_wait: bool,
     problems: Vec<String>,
     awaits_replacement: bool,
 }
@@ -300,7 +304,7 @@ impl Builder<'_> {
     }
 
     fn exposed_ports(&mut self) -> Vec<Exposed> {
-        let Self { cluster, snapshot, identity, pod, .. } = *self;
+        let Self { cluster, snapshot, identity, pod, may_wait, .. } = *self;
         let (namespace, mut exposed) = (&*identity.namespace, Vec::new());
         for (name, service) in cluster.services.find(namespace, String::new()) {
             let is_selected = service.selects(pod);
@@ -319,7 +323,8 @@ impl Builder<'_> {
                 && is_serving
                 && awaits_replacement(cluster, snapshot, identity, pod.mesh(), (name, service));
             self.awaits_replacement |= awaits;
-            let is_ready = awaits || !pod.is_terminating && (is_serving || state == Some(true));
+            let is_routed = !pod.is_terminating && (is_serving || state == Some(true));
+            let is_ready = is_routed || awaits && may_wait;
             for of in &service.ports {
                 let Some(port) = self.target_port(of) else { continue };
                 let (tag, problem) = cluster.service_tag((namespace, name), service, of.port);
@@ -379,18 +384,4 @@ impl Builder<'_> {
         let port = self.annotation("kuma.io/ingress-public-port").parse().ok().or(port);
         Ok(json!({"port": INGRESS_PORT, "advertisedAddress": address, "advertisedPort": port}))
     }
-}
-
-/// Parses and validates the annotation [`REACHABLE_BACKENDS`]. Returns null if it is empty.
-pub(crate) fn reachable_backends(yaml: &str) -> Result<Value, String> {
-    if yaml.trim().is_empty() {
-        return Ok(Value::Null);
-    }
-    let backends: Value = serde_saphyr::from_str(yaml).map_err(|_| "invalid YAML".to_owned())?;
-    let settings = json!({"reachableBackends": backends});
-    let networking = json!({"address": "192.0.2.1", "transparentProxying": settings});
-    let document =
-        Document::parse(json!({"type": "Dataplane", "name": "a", "networking": networking}));
-    let checked = document.and_then(|document| higuma_model::check(&document, true));
-    checked.map(|_| backends).map_err(|violations| violations[0].to_string())
 }

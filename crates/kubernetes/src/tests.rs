@@ -75,7 +75,7 @@ fn key() -> Key {
 
 /// Returns the `networking` of the pod's Dataplane.
 fn networking(cluster: &Cluster) -> Value {
-    let mut proxy = cluster.proxy(&identity(), &key(), &snapshot([])).unwrap();
+    let mut proxy = cluster.proxy(&identity(), &key(), &snapshot([]), true).unwrap();
     higuma_model::check(&proxy.document, true).unwrap();
     proxy.document.spec["networking"].take()
 }

@@ -3,7 +3,7 @@
 //! A pod's proxy is registered because it has a stream, as on a VM. The API server only tells what the
 //! proxy is, and the last known state stays in effect while it is down.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use higuma_rest::{Api, stateful_set};
 use higuma_serve::{Readiness, Tasks};
 use higuma_store::Store;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 use crate::flags::RunArgs;
 use crate::leader::wait_for_leadership;
@@ -27,6 +28,9 @@ use crate::zone::Zone;
 
 /// Interval between searches for the proxies of deleted pods.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest time that a terminating pod stays ready for lack of a replacement. Shorter than the
+/// time for which `POST /drained` waits.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Starts watching the cluster. Returns `None` outside Kubernetes.
 pub(crate) async fn watch(
@@ -63,7 +67,7 @@ pub(crate) async fn run(zone: Arc<Zone>, api: Arc<Api>) -> anyhow::Result<()> {
 /// Returns whether the caller's pod no longer exists.
 pub(super) fn is_deleted(zone: &Zone, caller: &Principal) -> bool {
     matches!(
-        VerifiedProxy::for_pod(zone, caller),
+        VerifiedProxy::for_pod(zone, caller, true),
         Some(Err(VerifyError::Pod(PodError::Unknown(_))))
     )
 }
@@ -72,8 +76,8 @@ pub(super) fn is_deleted(zone: &Zone, caller: &Principal) -> bool {
 async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
     let (mut clusters, mut tables) = (watcher.cluster(), zone.connected.watch());
     let mut before = (Cluster::default(), ProxyTable::default());
-    // The terminating pods whose readiness depends on the store.
-    let (mut snapshots, mut waiting) = (zone.store.watch(), BTreeSet::new());
+    // The terminating pods whose readiness depends on the store, and when each stops waiting.
+    let (mut snapshots, mut waiting) = (zone.store.watch(), BTreeMap::new());
     loop {
         snapshots.mark_unchanged();
         let (cluster, table) =
@@ -81,27 +85,32 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
         let mut keys = cluster.changed_proxies(&before.0);
         // A new stream may have been verified against an earlier state.
         keys.extend(table.changed_since(&before.1));
-        keys.append(&mut waiting);
+        let (now, deadlines) = (Instant::now(), std::mem::take(&mut waiting));
+        keys.extend(deadlines.keys().cloned());
         for proxy in keys.iter().filter_map(|key| table.get(key)) {
-            if refresh(zone, proxy) {
-                waiting.insert(proxy.verified.key().clone());
+            let key = proxy.verified.key();
+            let deadline = deadlines.get(key).copied().unwrap_or(now + REPLACEMENT_TIMEOUT);
+            if refresh(zone, proxy, now < deadline) {
+                waiting.insert(key.clone(), deadline);
             }
             tokio::task::consume_budget().await;
         }
         before = (cluster, table);
+        let next = waiting.values().copied().filter(|deadline| now < *deadline).min();
         // Neither sender is dropped before the zone.
         tokio::select! {
             _ = clusters.changed() => {}
             _ = tables.changed() => {}
             Ok(()) = snapshots.changed(), if !waiting.is_empty() => {}
+            () = sleep_until(next.unwrap_or(now)), if next.is_some() => {}
         }
     }
 }
 
 /// Returns whether the proxy must be refreshed again when the store changes.
-fn refresh(zone: &Zone, proxy: &ConnectedProxy) -> bool {
+fn refresh(zone: &Zone, proxy: &ConnectedProxy, may_wait: bool) -> bool {
     let (principal, key) = (proxy.verified.principal(), proxy.verified.key());
-    match VerifiedProxy::for_pod(zone, principal).filter(|_| !proxy.leaving) {
+    match VerifiedProxy::for_pod(zone, principal, may_wait).filter(|_| !proxy.leaving) {
         Some(Ok(verified)) => {
             let has_other_problems = verified.problems() != proxy.verified.problems();
             let awaits_replacement = verified.awaits_replacement();

@@ -46,7 +46,7 @@ impl VerifiedProxy {
     ) -> Result<Arc<Self>, VerifyError> {
         let principal = Principal::authenticate(zone, auth, &document.key());
         let mut principal = principal.map_err(VerifyError::Unauthenticated)?;
-        if let Some(derived) = Self::for_pod(zone, &principal) {
+        if let Some(derived) = Self::for_pod(zone, &principal, true) {
             return derived;
         }
         let dataplane = canonical(&zone.role, document).map_err(VerifyError::Invalid)?;
@@ -80,13 +80,15 @@ impl VerifiedProxy {
     }
 
     /// Derives the proxy from the current state of its pod. Returns `None` if the caller is not a pod.
+    /// With `may_wait`, a terminating pod stays ready until its replacement is stored.
     pub(super) fn for_pod(
         zone: &Zone,
         principal: &Principal,
+        may_wait: bool,
     ) -> Option<Result<Arc<Self>, VerifyError>> {
         let (pod, cluster) =
             (principal.pod()?, zone.kubernetes.as_ref()?.cluster().borrow().clone());
-        let derived = cluster.proxy(pod, principal.key(), &zone.store.snapshot());
+        let derived = cluster.proxy(pod, principal.key(), &zone.store.snapshot(), may_wait);
         Some(derived.map_err(VerifyError::Pod).and_then(|proxy| {
             let PodProxy { document, problems, awaits_replacement } = proxy;
             let dataplane = canonical(&zone.role, &document).map_err(VerifyError::Invalid)?;

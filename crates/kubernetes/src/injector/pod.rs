@@ -8,10 +8,10 @@ use higuma_serve::flags;
 use serde_json::{Value, json};
 
 use super::probes::{self, PROBE_PORT};
-use crate::api::{items, split, switch, text};
+use crate::api::{items, reachable_backends, split, switch, text};
 use crate::dataplane::{
     DIRECT_ACCESS, EXCLUDE_INBOUND_PORTS, GATEWAY, IP_FAMILY_MODE, PROXY_LABEL, REACHABLE_BACKENDS,
-    REACHABLE_SERVICES, reachable_backends,
+    REACHABLE_SERVICES,
 };
 use crate::objects::INJECTION_LABEL;
 use crate::token::AUDIENCE;

@@ -10,6 +10,8 @@ use crate::api::{items, port, text};
 pub(crate) const PROBE_PORT: u16 = 9001;
 /// The timeout for a lifecycle hook, which has none of its own.
 const HOOK_TIMEOUT_SECONDS: u64 = 3600;
+/// The default of `terminationGracePeriodSeconds`.
+const DEFAULT_GRACE_SECONDS: u64 = 30;
 
 /// The places in a container that may hold a request to it.
 const HANDLERS: [&str; 5] = [
@@ -21,7 +23,8 @@ const HANDLERS: [&str; 5] = [
 ];
 
 /// Points the pod's probes and hooks at the agent, and returns the requests to make for them. With
-/// `waits_for_drain`, a server is not terminated until its callers have stopped sending requests.
+/// `waits_for_drain`, a server is not terminated until its callers have stopped sending requests, or
+/// half of its grace period has passed.
 /// Hooks have side effects, so their paths contain `secret`.
 ///
 /// # Errors
@@ -33,6 +36,10 @@ pub(super) fn rewrite(
     secret: &str,
 ) -> Result<Vec<Value>> {
     let is_server = matches!(text(&pod["spec"]["restartPolicy"]), "" | "Always");
+    let grace = pod["spec"]["terminationGracePeriodSeconds"].as_u64();
+    let drain_seconds =
+        u32::try_from(grace.unwrap_or(DEFAULT_GRACE_SECONDS) / 2).unwrap_or(u32::MAX);
+    let waits_for_drain = waits_for_drain && is_server && drain_seconds > 0;
     let mut requests = Vec::new();
     for list in ["initContainers", "containers"] {
         let containers = pod["spec"].get_mut(list).and_then(Value::as_array_mut);
@@ -61,9 +68,10 @@ pub(super) fn rewrite(
                 requests.push(request);
             }
             let has_hook = container.pointer("/lifecycle/preStop").is_some_and(|it| !it.is_null());
-            if waits_for_drain && is_server && list == "containers" && !has_hook {
+            if waits_for_drain && list == "containers" && !has_hook {
+                let path = format!("/drained?timeout={drain_seconds}");
                 container["lifecycle"]["preStop"] =
-                    json!({"httpGet": {"path": "/drained", "port": agent_port}});
+                    json!({"httpGet": {"path": path, "port": agent_port}});
             }
         }
     }

@@ -75,3 +75,17 @@ fn hooks_cannot_be_called_by_guessing() {
     let paths = ["postStart", "preStop"].map(|hook| &hooks[hook]["httpGet"]["path"]);
     assert_eq!(paths, ["/probes/0-secret", "/probes/1-secret"]);
 }
+
+#[test]
+fn drain_hook_leaves_half_of_the_grace_period_to_the_application() {
+    for (grace, path) in [
+        (None, Some("/drained?timeout=15")),
+        (Some(5), Some("/drained?timeout=2")),
+        (Some(1), None),
+    ] {
+        let changes = json!({"spec": {"terminationGracePeriodSeconds": grace}});
+        let (pod, _) = inject(&changes, &json!({})).unwrap();
+        let hook = &pod["spec"]["containers"][0]["lifecycle"]["preStop"];
+        assert_eq!(hook["httpGet"]["path"].as_str(), path, "{grace:?}");
+    }
+}

@@ -78,7 +78,7 @@ fn token_of_an_earlier_pod_or_for_another_mesh_yields_no_proxy() {
     let other_mesh = Key::new(Kind::Dataplane, "other", "api-5f-x.shop");
     for (identity, key) in [(earlier, key()), (identity(), other_mesh)] {
         assert!(matches!(
-            cluster().proxy(&identity, &key, &snapshot([])),
+            cluster().proxy(&identity, &key, &snapshot([]), true),
             Err(PodError::Unknown(_))
         ));
     }
@@ -86,16 +86,16 @@ fn token_of_an_earlier_pod_or_for_another_mesh_yields_no_proxy() {
 
 #[test]
 fn stored_proxy_stays_until_its_own_cluster_has_lost_the_pod() {
-    let proxy = cluster().proxy(&identity(), &key(), &snapshot([])).unwrap();
+    let proxy = cluster().proxy(&identity(), &key(), &snapshot([]), true).unwrap();
     let resource = stored(&proxy.document, Owner::Zone("east".into()));
     let (mut other, emptied) = (cluster(), Cluster { pods: table(&[]), ..cluster() });
     other.pods = Table { cluster: Some("cluster-2".into()), ..table(&[]) };
     for cluster in [Cluster::default(), other] {
         assert!(!cluster.is_deleted(&resource));
         let state = snapshot([resource.clone()]);
-        assert_eq!(cluster.proxy(&identity(), &key(), &state).unwrap(), proxy);
+        assert_eq!(cluster.proxy(&identity(), &key(), &state, true).unwrap(), proxy);
         let earlier = PodIdentity { uid: "pod-0".to_owned(), ..identity() };
-        assert!(cluster.proxy(&earlier, &key(), &state).is_err());
+        assert!(cluster.proxy(&earlier, &key(), &state, true).is_err());
     }
     assert!(emptied.is_deleted(&resource) && !cluster().is_deleted(&resource));
 }
@@ -128,7 +128,7 @@ fn ready_pod_does_not_wait_for_its_endpoint_slice_unless_the_service_has_no_sele
 fn terminating_pod_stays_ready_until_its_replacement_is_stored() {
     let record = |name: &str, slice_is_ready| {
         let cluster = Cluster { slices: table(&[slice(slice_is_ready)]), ..cluster() };
-        let document = cluster.proxy(&identity(), &key(), &snapshot([])).unwrap().document;
+        let document = cluster.proxy(&identity(), &key(), &snapshot([]), true).unwrap().document;
         stored(&Document { name: format!("{name}.shop"), ..document }, Owner::Zone("east".into()))
     };
     let [mut old, new, mut starting, mut unrelated, mut other_mesh] =
@@ -152,8 +152,10 @@ fn terminating_pod_stays_ready_until_its_replacement_is_stored() {
         let cluster = Cluster { pods: table(&pods.map(Value::clone)), ..cluster() };
         let new = new_is_ready.map(|is_ready| record("new", is_ready));
         let state = snapshot(new.into_iter().chain([record("api-5f-x", old_is_ready)]));
-        let proxy = cluster.proxy(&identity(), &key(), &state).unwrap();
+        let proxy = cluster.proxy(&identity(), &key(), &state, true).unwrap();
         assert_eq!(is_ready(&proxy.document), expected, "{case}");
         assert_eq!(proxy.awaits_replacement, expected, "{case}");
+        let overdue = cluster.proxy(&identity(), &key(), &state, false).unwrap();
+        assert_eq!((is_ready(&overdue.document), overdue.awaits_replacement), (false, expected));
     }
 }

@@ -73,6 +73,20 @@ async fn wait_for_release(cluster: &Cluster, namespace: &str) -> Result<()> {
         .map(drop)
 }
 
+/// While a pod has callers, its `preStop` hook waits for them, but not beyond its timeout.
+async fn check_drain_hook(cluster: &Cluster) -> Result<()> {
+    let pod = cluster.run("kubectl -n shop get pods -l app=api -o jsonpath={..podIP}").await?;
+    for (timeout, expected) in [(15, 10..17), (2, 2..5)] {
+        let url = format!("{}:9001/drained?timeout={timeout}", pod.trim());
+        let curl = format!("curl -sSf --noproxy '*' '{url}'");
+        let started = tokio::time::Instant::now();
+        cluster.on_node(&curl).await?;
+        let seconds = started.elapsed().as_secs();
+        ensure!(expected.contains(&seconds), "{url} took {seconds} s");
+    }
+    Ok(())
+}
+
 async fn roll_application(cluster: &Cluster) -> Result<()> {
     cluster.run("kubectl -n shop rollout restart deployment api; kubectl -n shop rollout status deployment api").await?;
     cluster
@@ -119,15 +133,12 @@ async fn failures_cost_no_request() -> Result<()> {
         cluster.join_cluster_zone("", "").await?;
         let traffic = Traffic::start(cluster).await?;
 
-        // The preStop hook does not return early while the pod has callers.
-        let pod = cluster.run("kubectl -n shop get pods -l app=api -o jsonpath={..podIP}").await?;
-        let started = tokio::time::Instant::now();
-        cluster.on_node(&format!("curl -sSf --noproxy '*' {}:9001/drained", pod.trim())).await?;
-        ensure!(started.elapsed() >= Duration::from_secs(10), "the hook ignored the callers");
-
+        check_drain_hook(cluster).await?;
         for _ in 0..4 {
             roll_application(cluster).await?;
         }
+        let failed = "kubectl -n shop get events --field-selector reason=FailedPreStopHook -o name";
+        assert_eq!(cluster.run(failed).await?.trim(), "");
         traffic.check("a rolling update").await?;
 
         cluster.run(&format!("kubectl -n {GLOBAL} delete pods {CONTROL_PLANE} --now")).await?;
