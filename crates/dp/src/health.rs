@@ -31,26 +31,39 @@ use report::{InboundHealth, report_loop};
 use target::{Target, targets};
 use tracker::{Change, HealthTracker, ProbeResult};
 
-/// The health of each inbound, or `None` before its first check.
-type Statuses = Vec<Option<InboundHealth>>;
+#[derive(Clone)]
+struct Statuses {
+    /// The health of each inbound, or `None` before its first check.
+    inbounds: Vec<Option<InboundHealth>>,
+    /// Whether Envoy has not been ready yet.
+    starting: bool,
+}
 
 /// Spawns a proxy's health checks. They stop when the returned set is dropped.
 pub(crate) fn spawn(
     document: &ProxyDocument,
     instance: &str,
     control_plane: &ControlPlane,
+    mut envoy_ready: watch::Receiver<bool>,
 ) -> JoinSet<Infallible> {
     let mut tasks = JoinSet::new();
     let targets = targets(document);
     if targets.is_empty() {
         return tasks;
     }
-    let statuses = Arc::new(watch::Sender::new(vec![None; targets.len()]));
+    let statuses = Statuses { inbounds: vec![None; targets.len()], starting: true };
+    let statuses = Arc::new(watch::Sender::new(statuses));
     let proxy = [&document.mesh, &document.name, instance].map(str::to_owned);
     tasks.spawn(report_to_all(control_plane.clone(), proxy, statuses.subscribe()));
     for (index, target) in targets.into_iter().enumerate() {
         tasks.spawn(monitor(target, index, statuses.clone()));
     }
+    tasks.spawn(async move {
+        if envoy_ready.wait_for(|is_ready| *is_ready).await.is_ok() {
+            statuses.send_modify(|all| all.starting = false);
+        }
+        std::future::pending().await
+    });
     tasks
 }
 
@@ -106,7 +119,7 @@ async fn monitor(
         };
         if let Some(change) = tracker.record(result) {
             log_change(&target, &change);
-            statuses.send_modify(|all| all[index] = Some(target.health(&tracker)));
+            statuses.send_modify(|all| all.inbounds[index] = Some(target.health(&tracker)));
         }
     }
 }

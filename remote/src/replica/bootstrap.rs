@@ -364,6 +364,9 @@ struct HealthRequest {
     name: String,
     instance: String,
     inbounds: Vec<InboundHealth>,
+    /// Whether Envoy has not been ready yet.
+    #[serde(default)]
+    starting: bool,
 }
 
 /// Records an agent's application health report, which may arrive before Envoy's stream opens.
@@ -376,7 +379,10 @@ async fn health(
     let key = validated_key(&request.mesh, &request.name, &request.instance)?;
     let caller = authorize(&zone, &auth, &key)?;
     check_report(&request.inbounds).map_err(ApiError::bad_request)?;
-    let report = request.inbounds.into();
+    // Unlike Higuma's proxies, Kuma's may not retry a refused connection.
+    let is_withheld = request.starting && zone.mirroring.is_active();
+    let withhold = |it: InboundHealth| InboundHealth { ready: it.ready && !is_withheld, ..it };
+    let report = request.inbounds.into_iter().map(withhold).collect();
     zone.connected.report(&caller, &request.instance, &report).map_err(|error| conflict(&error))?;
     Ok(Json(json!({})))
 }

@@ -38,6 +38,7 @@ struct Report<'a> {
     name: &'a str,
     instance: &'a str,
     inbounds: &'a [InboundHealth],
+    starting: bool,
 }
 
 /// Sends health reports to one replica. Every replica receives them, because any may serve Envoy.
@@ -49,11 +50,11 @@ pub(super) async fn report_loop(
 ) -> Infallible {
     let (mut backoff, mut log_limiter) = (failure_backoff(), LogRateLimiter::default());
     // An empty report would mark every inbound as healthy.
-    drop(statuses.wait_for(|all| all.iter().any(Option::is_some)).await);
+    drop(statuses.wait_for(|all| all.inbounds.iter().any(Option::is_some)).await);
     loop {
-        let inbounds: Vec<InboundHealth> =
-            statuses.borrow_and_update().iter().flatten().cloned().collect();
-        let report = Report { mesh, name, instance, inbounds: &inbounds };
+        let Statuses { inbounds, starting } = statuses.borrow_and_update().clone();
+        let inbounds: Vec<InboundHealth> = inbounds.into_iter().flatten().collect();
+        let report = Report { mesh, name, instance, inbounds: &inbounds, starting };
         let delay = match control_plane.post(&address, "/health", &report).await {
             Ok(response) if response.status == StatusCode::OK => {
                 (backoff, log_limiter) = (failure_backoff(), LogRateLimiter::default());

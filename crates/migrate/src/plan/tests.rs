@@ -63,6 +63,15 @@ fn converged(mut state: Snapshot, items: &[Value]) -> (Snapshot, Vec<Value>) {
     (state, items.iter().cloned().chain(written).collect())
 }
 
+/// Kuma's proxies would call a port of their own host.
+#[test]
+fn does_not_mirror_localhost() {
+    let proxy = dataplane("web-1").address("localhost").inbound(80).tag("kuma.io/service", "web");
+    let plan = plan(&state([proxy.resource(Owner::zone("east"), 2)]), &listing(STRICT, &[]));
+    assert!(plan.remote.is_empty());
+    assert!(plan.problems.iter().any(|it| it.contains("its address is localhost")));
+}
+
 #[test]
 fn converges_and_never_mirrors_a_mirror() {
     let mut api = kuma("api-1", json!({"protocol": "http", "name": "main"}));

@@ -196,6 +196,18 @@ mod tests {
         json!({"type": "MeshTrafficPermission", "mesh": "m", "name": name, "labels": labels, "spec": {"from": from}})
     }
 
+    /// Only a MeshService is ever generated, so the label must not hide a policy.
+    #[test]
+    fn policy_with_the_managed_by_label_is_compared() {
+        let mesh = json!({"type": "Mesh", "name": "m"});
+        let extra = permission("extra", "Allow", &json!({labels::MANAGED_BY: "anyone"}));
+        let plans = [Plan::new(vec![mesh.clone()], ZonePolicies::Merge.into())];
+        assert_eq!(
+            differences(&plans, &[mesh, extra].map(Entry::new), "east"),
+            ["MeshTrafficPermission extra in mesh m exists only in Higuma"]
+        );
+    }
+
     #[test]
     fn compares_synced_copies_by_their_original_names() {
         let copy = |name, action| {

@@ -1,5 +1,7 @@
 //! Mirroring with a Kuma that fails or changes, and repeated imports.
 
+use std::net::TcpListener;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use higuma_e2e::*;
@@ -171,6 +173,64 @@ async fn rejects_wrong_server_and_reports_slow_kuma() -> Result<()> {
     status.assert_stdout("Kuma did not respond");
     lab.cli("migrate abort --force --timeout 15s").ok().await?;
     assert_eq!(names(&higuma).await?, "");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn empty_list_neither_overwrites_a_dataplane_nor_allows_another_url() -> Result<()> {
+    require!(Binary("openssl"), Binary("python3"));
+    let (lab, kuma) = imported("").await?;
+    let (api, path) = (kuma.api("east")?, "/meshes/shop/dataplanes/higuma-new");
+    lab.cli(&format!("migrate start {} {KUMA_FLAGS}", kuma.url("east")?)).ok().await?;
+    kuma.send("east", "PUT", "/_fault/skipped", &json!({})).await?;
+    rounds(&kuma).await?;
+
+    kuma.send("east", "PUT", path, &dataplane("higuma-new", "192.0.2.3")).await?;
+    lab.cli("apply -f -").stdin(&dataplane("new", "192.0.2.2").to_string()).ok().await?;
+    rounds(&kuma).await?;
+    assert_eq!(api.get(path).await?.json()?["networking"]["address"], "192.0.2.3");
+    assert_contains(&lab.log("east")?, "Kuma has another");
+
+    let start = format!("migrate start http://{}", api.address);
+    lab.cli(&start).fails(1, "has none of the proxies").await?;
+    lab.finish()
+}
+
+/// Kuma's proxies may not retry, so they must not learn of a proxy before it accepts connections.
+#[tokio::test]
+async fn proxy_is_not_mirrored_until_envoy_listens() -> Result<()> {
+    require!(Binary("openssl"), Binary("python3"));
+    let api = Workload::new("api").mesh("shop").without_app();
+    let topology = Topology::new().zone("east", 1).workload("east", api).spare();
+    let lab = Lab::loopback(topology.manifests(&[])).await?;
+    let kuma = FakeKuma::start(&lab, &["east"]).await?;
+    let (url, in_kuma) = (kuma.url("east")?, async || names(kuma.api("east")?).await);
+    lab.cli(&format!("import {url} {KUMA_FLAGS} --yes")).ok().await?;
+    lab.cli(&format!("migrate start {url} {KUMA_FLAGS}")).ok().await?;
+
+    // Envoy connects to the zone, but does not listen until its first health check of `silent` ends.
+    let application = lab.local("api", port::APP)?.address;
+    let _application = TcpListener::bind(application)?;
+    let silent = TcpListener::bind((application.ip(), 0))?;
+    let socket = json!({"address": application.ip(), "portValue": silent.local_addr()?.port()});
+    let endpoints =
+        json!([{"lbEndpoints": [{"endpoint": {"address": {"socketAddress": socket}}}]}]);
+    let check = json!({"timeout": "3600s", "interval": "60s", "healthyThreshold": 1,
+        "unhealthyThreshold": 1, "httpHealthCheck": {"path": "/"}});
+    let cluster = json!({"name": "silent", "healthChecks": [check],
+        "loadAssignment": {"clusterName": "silent", "endpoints": endpoints}});
+    let add = json!({"cluster": {"operation": "Add", "value": cluster.to_string()}});
+    let patch = json!({"type": "MeshProxyPatch", "mesh": "shop", "name": "silent",
+        "spec": {"default": {"appendModifications": [add]}}});
+    lab.cli("apply --yes -f -").stdin(&patch.to_string()).ok().await?;
+    lab.start("api").await?;
+    wait_eq("Higuma's Dataplanes", "api", async || names(&lab.rest("east")?).await).await?;
+    rounds(&kuma).await?;
+    assert_contains(&lab.log("api-dp")?, "application is healthy");
+    assert_eq!(in_kuma().await?, "");
+
+    drop(silent);
+    wait_eq("Kuma's Dataplanes", "higuma-api", in_kuma).await?;
     lab.finish()
 }
 
