@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::Args;
 use higuma_model::ClusterName;
-use higuma_rest::{MemberFlag, member_list, stateful_set};
+use higuma_rest::{MemberFlag, TimerFlags, member_list, stateful_set};
 use higuma_serve::Transport;
 use higuma_serve::flags::{RestFlags, SecretsFlags, TlsFlags, byte_size, plaintext_ip};
 use higuma_serve::transport::TransportError;
-use higuma_store::{MemberNames, NodeId, Timers};
+use higuma_store::{MemberNames, NodeId};
 
 use crate::authn::{ZoneAuth, ZoneAuthenticator};
 
@@ -140,38 +139,8 @@ pub struct RunArgs {
     pub secrets: SecretsFlags,
     #[command(flatten)]
     pub rest: RestFlags,
-    /// Leader heartbeat interval in milliseconds.
-    #[arg(
-        long,
-        env = "HIGUMA_HEARTBEAT_MS",
-        value_name = "MS",
-        default_value_t = 100,
-        help_heading = "Raft timing",
-        hide_short_help = true
-    )]
-    pub heartbeat_ms: u64,
-    /// Minimum election timeout in milliseconds.
-    ///
-    /// Must be at least twice the heartbeat interval.
-    #[arg(
-        long,
-        env = "HIGUMA_ELECTION_MIN_MS",
-        value_name = "MS",
-        default_value_t = 300,
-        help_heading = "Raft timing",
-        hide_short_help = true
-    )]
-    pub election_min_ms: u64,
-    /// Maximum election timeout in milliseconds.
-    #[arg(
-        long,
-        env = "HIGUMA_ELECTION_MAX_MS",
-        value_name = "MS",
-        default_value_t = 600,
-        help_heading = "Raft timing",
-        hide_short_help = true
-    )]
-    pub election_max_ms: u64,
+    #[command(flatten)]
+    pub timers: TimerFlags,
     #[command(flatten)]
     pub kubernetes: higuma_kubernetes::KubernetesFlags,
 }
@@ -249,26 +218,6 @@ impl RunArgs {
             self.members.retain(|_| !self.join);
         }
         Ok(self)
-    }
-
-    pub(crate) fn timers(&self) -> anyhow::Result<Timers> {
-        if self.heartbeat_ms == 0
-            || self.heartbeat_ms * 2 > self.election_min_ms
-            || self.election_min_ms >= self.election_max_ms
-        {
-            anyhow::bail!(
-                "invalid timers: expected 0 < 2 × --heartbeat-ms ≤ --election-min-ms < \
-                 --election-max-ms, got {}, {} and {}",
-                self.heartbeat_ms,
-                self.election_min_ms,
-                self.election_max_ms
-            );
-        }
-        Ok(Timers {
-            heartbeat: Duration::from_millis(self.heartbeat_ms),
-            election_min: Duration::from_millis(self.election_min_ms),
-            election_max: Duration::from_millis(self.election_max_ms),
-        })
     }
 
     pub(crate) fn raft_address(&self) -> SocketAddr {

@@ -36,7 +36,7 @@ const DIAGNOSTICS_FLAGS: &str = "--diagnostics-port or --diagnostics-bind";
 /// Returns any fatal startup or runtime error.
 pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     let args = args.with_pod_node()?;
-    let (members, timers) = (args.members()?, args.timers()?);
+    let (members, timers) = (args.members()?, args.timers.timers()?);
     let mutant = mutant::from_environment(&Mutant::names())?;
     let retention = if uses_small_log()? { Retention::SMALL } else { Retention::default() };
     let transport = args.transport()?;

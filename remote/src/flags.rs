@@ -9,9 +9,11 @@ use anyhow::Context as _;
 use clap::Args;
 use higuma_model::{Loopback, Role};
 use higuma_serve::flags::{RestFlags, SecretsFlags, TlsFlags, byte_size, plaintext_ip};
+use higuma_store::Timers;
 use higuma_tokens::OfflineKeys;
 
 use crate::replica::authn::DataplaneAuth;
+use crate::replica::peers::PARTITIONED_AFTER;
 pub use replicas::ReplicaFlags;
 pub(crate) use replicas::zone_uris;
 
@@ -39,6 +41,8 @@ pub struct RunArgs {
     pub global: Vec<String>,
     #[command(flatten)]
     pub replicas: ReplicaFlags,
+    #[command(flatten)]
+    pub timers: higuma_rest::TimerFlags,
     /// Address to listen on.
     ///
     /// Plaintext REST and diagnostics use it only if it is a loopback address, and 127.0.0.1
@@ -173,6 +177,18 @@ Examples:
     --tls-ca ca.pem --tls-cert solo.pem --tls-key solo.key";
 
 impl RunArgs {
+    /// Returns the Raft timers. A failover takes up to twice the maximum election timeout.
+    pub(crate) fn timers(&self) -> anyhow::Result<Timers> {
+        let (timers, max) = (self.timers.timers()?, PARTITIONED_AFTER / 2);
+        anyhow::ensure!(
+            timers.election_max <= max,
+            "--election-max-ms is at most {} in a zone, or replicas would disconnect their proxies \
+             during an election",
+            max.as_millis()
+        );
+        Ok(timers)
+    }
+
     /// Returns the zone's role: standalone unless `--global` is set.
     pub(crate) fn role(&self) -> Role {
         let zone = self.zone.as_str().into();
@@ -264,6 +280,27 @@ impl RunArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[derive(clap::Parser)]
+    struct Remote {
+        #[command(flatten)]
+        args: RunArgs,
+    }
+
+    #[test]
+    fn validates_timers() {
+        let timers = |flags: &str| {
+            let flags =
+                "remote --zone=east --data-dir=data".split(' ').chain(flags.split_whitespace());
+            let Remote { args } = clap::Parser::try_parse_from(flags).unwrap();
+            args.timers().map_err(|error| error.to_string())
+        };
+        assert_eq!(timers(""), Ok(Timers::default()));
+        let slow = timers("--heartbeat-ms=500 --election-min-ms=1000 --election-max-ms=1500");
+        assert_eq!(slow.unwrap().heartbeat.as_millis(), 500);
+        assert!(timers("--heartbeat-ms=151").unwrap_err().contains("got 151, 300 and 600"));
+        assert!(timers("--election-max-ms=1501").unwrap_err().contains("at most 1500"));
+    }
 
     #[test]
     fn global_address_defaults_to_kds_port() {

@@ -80,7 +80,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
          --tls-key",
     )?;
     let (transport, names) = args.replicas.peer_tls(transport, &args.zone)?;
-    let members = args.replicas.members()?;
+    let cluster = (args.replicas.members()?, args.timers()?);
     let secrets_keys = args.secrets.read(SecretsKeys::parse)?;
     let offline_keys = args.offline_keys()?;
     let mut tasks = Tasks::new();
@@ -99,7 +99,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     let dns = dns_sockets(args.dns_address()).await?;
     let raft = raft(&args, &transport, names).await?;
     listen::notify_ready();
-    let options = options(&args, members, raft, secrets_keys, mutant.and_then(Mutant::as_store));
+    let options = options(&args, cluster, raft, secrets_keys, mutant.and_then(Mutant::as_store));
     // This may wait a long time for the other replicas, or for this replica to be added.
     let Some(store) = tasks.unless_stopped(open(options, &args, &ready)).await? else {
         return tasks.run_until_signal(SHUTDOWN_TIMEOUT).await;
@@ -225,15 +225,18 @@ async fn raft(
 
 pub(crate) fn options(
     args: &RunArgs,
-    members: BTreeMap<u64, String>,
+    (members, timers): (BTreeMap<u64, String>, Timers),
     raft: Raft,
     secrets_keys: SecretsKeys,
     mutant: Option<higuma_store::Mutant>,
 ) -> Options {
     let (dir, node) = (args.data_dir.clone(), args.replicas.node());
     let (members, timers) = match raft {
-        Some(_) => (members, Timers::default()),
-        None => (BTreeMap::from([(node, args.proxy_address().to_string())]), SINGLE_NODE_TIMERS),
+        Some(_) => (members, timers),
+        None => (
+            BTreeMap::from([(node, args.proxy_address().to_string())]),
+            if timers == Timers::default() { SINGLE_NODE_TIMERS } else { timers },
+        ),
     };
     let (listener, tls) = raft.unzip();
     Options { data_dir: dir, node, members, listener, tls, timers, secrets_keys, mutant }

@@ -41,7 +41,8 @@ pub async fn start(
     let flags = ["remote run".to_owned()].into_iter().chain(flags);
     let Flags { run: args } = Flags::try_parse_from(flags).context("flags")?;
     let ready = watch::Sender::new(Readiness::default());
-    let options = options(&args, BTreeMap::new(), None, SecretsKeys::default(), None);
+    let options =
+        options(&args, (BTreeMap::new(), args.timers()?), None, SecretsKeys::default(), None);
     let store = open(options, &args, &ready).await?;
     data_dir::check(&args.role(), &store.snapshot(), &args.data_dir)?;
     let (leader_since_tx, leader_since) = watch::channel(None);

@@ -179,6 +179,7 @@ impl Zone {
 
     fn args(&self) -> RunArgs {
         RunArgs {
+            timers: higuma_rest::TimerFlags::default(),
             kubernetes: Default::default(),
             dataplane_auth: DataplaneAuth::None,
             trust_the_network: false,

@@ -136,7 +136,7 @@ impl fmt::Debug for Tls {
 
 /// Raft timers. Failover takes `election_max` plus a random duration between `election_min` and
 /// `election_max`.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timers {
     pub heartbeat: Duration,
     pub election_min: Duration,

@@ -1,12 +1,89 @@
-//! The `--members` flag, and TLS between the members of a store.
+//! The flags for Raft membership and timing, and TLS between the members of a store.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
+use std::time::Duration;
 
 use axum::extract::Request;
 use axum::middleware::map_request;
 use higuma_serve::{ClientAuth, HttpServer, Peer, Transport};
-use higuma_store::{MemberNames, NodeId, PING_INTERVAL, PING_TIMEOUT, Serve, Tls};
+use higuma_store::{MemberNames, NodeId, PING_INTERVAL, PING_TIMEOUT, Serve, Timers, Tls};
+
+/// The Raft timers of a global node or a zone replica.
+#[derive(Debug, Clone, clap::Args)]
+pub struct TimerFlags {
+    /// Leader heartbeat interval in milliseconds.
+    ///
+    /// A round trip between members must take less than three quarters of it. Use the same timers
+    /// on all members. They must be less than 120 ms apart to connect, whatever the timers.
+    #[arg(
+        long,
+        env = "HIGUMA_HEARTBEAT_MS",
+        value_name = "MS",
+        default_value_t = Self::default().heartbeat_ms,
+        help_heading = "Raft timing",
+        hide_short_help = true
+    )]
+    heartbeat_ms: u32,
+    /// Minimum election timeout in milliseconds.
+    ///
+    /// Must be at least twice the heartbeat interval.
+    #[arg(
+        long,
+        env = "HIGUMA_ELECTION_MIN_MS",
+        value_name = "MS",
+        default_value_t = Self::default().election_min_ms,
+        help_heading = "Raft timing",
+        hide_short_help = true
+    )]
+    election_min_ms: u32,
+    /// Maximum election timeout in milliseconds.
+    ///
+    /// At most 1500 in a zone.
+    #[arg(
+        long,
+        env = "HIGUMA_ELECTION_MAX_MS",
+        value_name = "MS",
+        default_value_t = Self::default().election_max_ms,
+        help_heading = "Raft timing",
+        hide_short_help = true
+    )]
+    election_max_ms: u32,
+}
+
+impl Default for TimerFlags {
+    fn default() -> Self {
+        let Timers { heartbeat, election_min, election_max } = Timers::default();
+        let [heartbeat_ms, election_min_ms, election_max_ms] =
+            [heartbeat, election_min, election_max]
+                .map(|time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
+        Self { heartbeat_ms, election_min_ms, election_max_ms }
+    }
+}
+
+/// The flags of [`TimerFlags`] contradict each other.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "invalid timers: expected 0 < 2 × --heartbeat-ms ≤ --election-min-ms < --election-max-ms, got \
+     {}, {} and {}", .0.heartbeat_ms, .0.election_min_ms, .0.election_max_ms
+)]
+pub struct TimersError(TimerFlags);
+
+impl TimerFlags {
+    /// Returns the timers.
+    ///
+    /// # Errors
+    /// Fails unless two heartbeats fit into the shortest election timeout.
+    pub fn timers(&self) -> Result<Timers, TimersError> {
+        let [heartbeat, election_min, election_max] =
+            [self.heartbeat_ms, self.election_min_ms, self.election_max_ms]
+                .map(|ms| Duration::from_millis(ms.into()));
+        if heartbeat.is_zero() || heartbeat * 2 > election_min || election_min >= election_max {
+            return Err(TimersError(self.clone()));
+        }
+        Ok(Timers { heartbeat, election_min, election_max })
+    }
+}
 
 /// Configures mutual TLS between members. If `names` is set, peer certificates must carry them.
 pub fn members_tls(transport: &Transport, names: Option<MemberNames>) -> Tls {

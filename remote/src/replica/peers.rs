@@ -28,7 +28,7 @@ pub(crate) const LOST_AFTER: Duration = Duration::from_secs(90);
 
 /// Time without a quorum after which this replica sends its proxies to its peers. Longer than an
 /// election.
-const PARTITIONED_AFTER: Duration = Duration::from_secs(3);
+pub(crate) const PARTITIONED_AFTER: Duration = Duration::from_secs(3);
 
 /// Time without a quorum after which this replica assumes it is the last one and serves its latest
 /// state.

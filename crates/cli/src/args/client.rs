@@ -37,8 +37,11 @@ pub(crate) struct Connection {
     #[arg(long, value_name = "FILE", env = "HIGUMA_TOKEN_FILE")]
     pub(crate) token_file: Option<PathBuf>,
     /// Request timeout across all servers (90s, 5m, 1h)
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration,
-        hide_short_help = true)]
+    ///
+    /// A cluster without a leader is retried for 3 s, or for a third of this time if that is longer.
+    /// The timeout of a command's wait may be exceeded by one request.
+    #[arg(long, value_name = "DURATION", env = "HIGUMA_API_TIMEOUT", default_value = "10s",
+        value_parser = duration, hide_short_help = true)]
     pub(crate) api_timeout: Duration,
     /// Print each request and its status to stderr
     #[arg(short, long, hide_short_help = true)]

@@ -29,8 +29,8 @@ pub(crate) use call::{ApiResponse, Attempt, CallError, Rejection, Request};
 
 /// Time to connect before trying the next server. Connecting does not depend on disk latency.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Total time to retry servers that are reachable but unavailable. An election takes about one
-/// second; a lost quorum lasts too long to wait for.
+/// Time to retry servers that are reachable but unavailable, unless a third of the request timeout
+/// is longer. An election takes about one second; a lost quorum lasts too long to wait for.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay between rounds unless the server sends `Retry-After`. Elections finish within hundreds of
 /// milliseconds.
@@ -139,7 +139,7 @@ impl Client {
                 attempts.push(Attempt { server, reason });
             }
             let delay = retry_after.unwrap_or(RETRY_TIMEOUT).min(Duration::from_secs(1));
-            let retry_timeout = RETRY_TIMEOUT.min(self.timeout);
+            let retry_timeout = RETRY_TIMEOUT.clamp(self.timeout / 3, self.timeout);
             if retry_after.is_none() || started.elapsed() + delay > retry_timeout {
                 return Err(match unknown {
                     true => CallError::OutcomeUnknown { request: request.summary(), attempts },

@@ -116,6 +116,15 @@ async fn tries_servers_in_order() {
 }
 
 #[tokio::test]
+async fn longer_timeout_waits_for_a_longer_election() {
+    const ELECTING: Action = Action::Respond("503 Service Unavailable\r\nRetry-After: 1", "{}");
+    let server = FakeServer::serve(vec![ELECTING, ELECTING, ELECTING, ELECTING, OK]);
+    let client = Client { timeout: Duration::from_secs(300), ..client(&[server.addr]) };
+    client.send(&put()).await.unwrap();
+    assert_eq!(server.requests().len(), 5);
+}
+
+#[tokio::test]
 async fn rejection_is_not_retried() {
     let (first, second) = (FakeServer::serve(vec![INVALID]), FakeServer::serve(vec![]));
     let error = client(&[first.addr, second.addr]).send(&put()).await.unwrap_err();

@@ -143,7 +143,8 @@ async fn poll_until_settled(
     timeout: Duration,
 ) -> Result<WaitResult, Failure> {
     let started = Instant::now();
-    let (mut bars, mut last_seen, mut last_error) = (ProgressBars::new(), None, String::new());
+    let (mut bars, mut last_seen) = (ProgressBars::new(), None);
+    let mut last_error = "the control plane did not respond in time".to_owned();
     let mut tracker = Tracker::default();
     while started.elapsed() < timeout {
         match tokio::time::timeout_at(started + timeout, fetch_progress(client)).await {
