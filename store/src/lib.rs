@@ -59,7 +59,7 @@ pub use host::simulated;
 #[cfg(feature = "testing")]
 pub mod testing;
 
-#[expect(unreachable_pub, unused_qualifications, clippy::too_many_lines, reason = "generated")]
+#[expect(unreachable_pub, unused_qualifications, reason = "generated")]
 mod proto {
     tonic::include_proto!("higuma.store.v1");
 }

@@ -46,11 +46,7 @@ pub use server::{
 };
 
 /// Kuma and Higuma protobuf messages, generated from `proto/`.
-#[expect(
-    unused_qualifications,
-    clippy::too_many_lines,
-    reason = "generated from proto/ by build.rs"
-)]
+#[expect(unused_qualifications, reason = "generated from proto/ by build.rs")]
 pub mod proto {
     include!(concat!(env!("OUT_DIR"), "/proto.rs"));
 }

@@ -187,7 +187,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(clippy::too_many_lines, reason = "a table")]
     fn maps_routes_to_permissions_and_defaults_to_admin() {
         use Access::{Read, Write};
         let mesh = |name: &str| MeshScope::Mesh(name.to_owned());

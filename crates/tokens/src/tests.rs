@@ -90,7 +90,6 @@ fn hs256(secret: &[u8]) -> impl Fn(&[u8]) -> Vec<u8> {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "table-driven test")]
 fn rejects_invalid_tokens() {
     let valid = issue(&claims(), "1", &KEYS[0]);
     let with = |change: &dyn Fn(&mut Validity)| {

@@ -61,7 +61,6 @@ const CALLERS: [(&str, Option<&[&str]>); 6] = [
     ("root", Some(&["mesh-system:admin"])),
 ];
 
-#[expect(clippy::too_many_lines, reason = "a table")]
 fn cases() -> Vec<Case> {
     let case = |method, path, allowed: [u8; 6]| Case {
         method,

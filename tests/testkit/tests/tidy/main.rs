@@ -1,4 +1,4 @@
-//! Repository lints: crate dependencies, orphaned and oversized files, banned constructs, and stale
+//! Repository lints: crate dependencies, orphaned files, banned constructs, and stale
 //! paths in documentation.
 
 mod dependencies;

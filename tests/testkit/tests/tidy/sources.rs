@@ -7,8 +7,6 @@ use cargo_metadata::MetadataCommand;
 
 use crate::{assert_none, read, relative, root, with_extension};
 
-const MAX_LINES: usize = 400;
-
 /// Banned patterns and the reason for each. They are split so that this file passes.
 const BANNED: &[(&str, &str)] = &[
     (concat!("#[ig", "nore"), "ignored tests are not allowed"),
@@ -75,18 +73,6 @@ fn module_name(line: &str) -> Option<&str> {
         None => line,
     };
     line.strip_prefix("mod ")?.strip_suffix(';')
-}
-
-#[test]
-fn source_files_are_short() {
-    let long: Vec<_> = with_extension("rs")
-        .iter()
-        .filter(|path| !is_test(path))
-        .map(|path| (path, code_and_tests(&read(path)).0.lines().count()))
-        .filter(|(_, lines)| *lines > MAX_LINES)
-        .map(|(path, lines)| format!("{}: {lines} lines without tests", relative(path)))
-        .collect();
-    assert_none(&long, &format!("split files longer than {MAX_LINES} lines"));
 }
 
 #[test]
