@@ -18,6 +18,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/prepare
       # Network namespaces and loop devices require root, and a skipped test fails CI.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
       - if: failure()

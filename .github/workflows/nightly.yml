@@ -22,4 +22,5 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # The upgrade test builds an earlier commit.
+      - uses: ./.github/actions/prepare
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make ${{ matrix.target }}
