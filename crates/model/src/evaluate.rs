@@ -3,9 +3,10 @@
 //! Envoy's configuration and the warnings of `apply` both start here, so they select the same proxies, whether they
 //! read a resource at its owner or a synced copy.
 
+use higuma_policy::plan::{Caller, SPIFFE_ID_KEY};
 use higuma_policy::{Inbound, Metadata, Origin, Policy, Proxy, Violation};
 
-use crate::spec::{Dataplane, Tags};
+use crate::spec::{Dataplane, SERVICE_TAG, Tags};
 use crate::{Labels, Owner, Resource, Spec, labels, unhashed_name};
 
 impl Resource {
@@ -49,6 +50,25 @@ impl Resource {
 }
 
 impl Dataplane {
+    /// Returns the names in the proxy's certificate, which permissions match. `name` is the Dataplane's
+    /// name in its zone, and `spiffe_id` is the ID that a MeshIdentity gives it, if any.
+    pub fn to_caller(&self, name: &str, spiffe_id: Option<String>) -> Caller {
+        let inbounds = self.networking.inbound.iter().map(|inbound| &inbound.tags);
+        let gateway = self.networking.gateway.iter().map(|gateway| &gateway.tags);
+        let tags = inbounds.chain(gateway).flatten();
+        let mut caller: Caller = tags.map(|(key, value)| (key.clone(), value.clone())).collect();
+
+        // A client-only proxy is identified by its name.
+        if caller.is_empty() {
+            caller.insert((SERVICE_TAG.to_owned(), format!("dataplane/{name}")));
+        }
+
+        if let Some(id) = spiffe_id {
+            caller.insert((SPIFFE_ID_KEY.to_owned(), id));
+        }
+        caller
+    }
+
     /// Returns the proxy for policy matching: its inbounds in order, then its gateway, then its
     /// metrics listener if `metrics` is set. `name` is the Dataplane's name in its zone.
     pub fn to_proxy<'a>(

@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
+use higuma_policy::identity::Identities;
 use higuma_policy::plan::{Access, Caller};
-use higuma_policy::{Context, MeshContext, Note, Policies, PolicyName, Protocol, Report, Services};
+use higuma_policy::{
+    Context, MeshContext, Note, Policies, PolicyName, Protocol, Proxy, Report, Services,
+};
 
 use crate::spec::{Dataplane, Mesh, Prometheus, SERVICE_TAG, Tags};
 use crate::{Key, Kind, Owner, Resource, Snapshot};
@@ -33,7 +36,15 @@ struct Permissions {
     mtls: bool,
     /// The mesh's metrics settings, and the tags of the metrics listener.
     metrics: Option<(Prometheus, Tags)>,
+    identities: Identities,
     policies: Policies<Key>,
+}
+
+/// The names in a proxy's certificate. A change to a MeshIdentity makes them differ.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Client {
+    before: Caller,
+    after: Caller,
 }
 
 /// The permissions of an inbound.
@@ -91,9 +102,14 @@ pub(super) fn newly_denied(
             denied.truncated = true;
             break;
         }
-        let (caller, names) = caller(resource, dataplane);
-        clients.entry(caller).or_insert(names);
+        let client = Client {
+            before: old.caller(resource, dataplane),
+            after: new.caller(resource, dataplane),
+        };
+        clients.entry(client).or_insert_with(|| display_names(resource, dataplane));
     }
+
+    let changes_identities = clients.keys().any(|client| client.before != client.after);
     let permissions = old.count() + new.count();
     let mut seen = HashSet::new();
     for (resource, dataplane) in &proxies {
@@ -109,15 +125,22 @@ pub(super) fn newly_denied(
             *budget = remaining;
             let accesses = [&old, &new]
                 .map(|permissions| permissions.inbound_access(resource, dataplane, index));
-            if accesses[0] == accesses[1] || !seen.insert((to, accesses.clone())) {
+            let changes_access = accesses[0] != accesses[1];
+            if !(changes_access || changes_identities) || !seen.insert((to, accesses.clone())) {
                 continue;
             }
-            denied.overlaps.extend(overlaps(&accesses, mesh, to));
+
+            if changes_access {
+                denied.overlaps.extend(overlaps(&accesses, mesh, to));
+            }
+
             let [old_authorizer, new_authorizer] =
                 accesses.each_ref().map(|inbound| Some(inbound.as_ref()?.access.authorizer(mesh)));
-            for (caller, names) in &clients {
-                let was_allowed = old_authorizer.as_ref().is_none_or(|allows| allows(caller));
-                if was_allowed && !new_authorizer.as_ref().is_none_or(|allows| allows(caller)) {
+            for (client, names) in &clients {
+                let was_allowed =
+                    old_authorizer.as_ref().is_none_or(|allows| allows(&client.before));
+                let is_allowed = new_authorizer.as_ref().is_none_or(|allows| allows(&client.after));
+                if was_allowed && !is_allowed {
                     denied.pairs.extend(names.iter().map(|from| (from.clone(), to.to_owned())));
                 }
             }
@@ -154,19 +177,13 @@ fn overlaps(
     lines
 }
 
-/// Returns a proxy's certificate tags and the names to show for it.
-fn caller(resource: &Resource, dataplane: &Dataplane) -> (Caller, Vec<String>) {
-    let inbound = dataplane.networking.inbound.iter().map(|inbound| &inbound.tags);
-    let gateway = dataplane.networking.gateway.iter().map(|gateway| &gateway.tags);
-    let tags = inbound.chain(gateway).flatten();
-    let caller: Caller = tags.map(|(key, value)| (key.clone(), value.clone())).collect();
-    if caller.is_empty() {
-        // A client-only proxy is identified by its Dataplane name.
-        let name = resource.name_at_owner();
-        let tag = (SERVICE_TAG.to_owned(), format!("dataplane/{name}"));
-        return (Caller::from([tag]), vec![format!("proxy {name}")]);
+/// Returns the names to show for a caller: its services, or else its own name.
+fn display_names(resource: &Resource, dataplane: &Dataplane) -> Vec<String> {
+    let services: Vec<String> = dataplane.services().map(str::to_owned).collect();
+    if services.is_empty() {
+        return vec![format!("proxy {}", resource.name_at_owner())];
     }
-    (caller, dataplane.services().map(str::to_owned).collect())
+    services
 }
 
 impl Permissions {
@@ -186,7 +203,25 @@ impl Permissions {
             let tags = conf.tags();
             Some((conf, tags))
         });
-        Some(Self { mtls, metrics, policies })
+        Some(Self { mtls, metrics, identities: state.identities(mesh), policies })
+    }
+
+    fn proxy<'a>(&'a self, resource: &'a Resource, dataplane: &'a Dataplane) -> Proxy<'a> {
+        let metrics = self.metrics.as_ref().map(|(_, tags)| tags);
+        let zone = match &resource.owner {
+            Owner::Zone(zone) => zone,
+            Owner::Global => "",
+        };
+        dataplane.to_proxy(resource.name_at_owner(), zone, &resource.labels, metrics)
+    }
+
+    /// Returns the names in a proxy's certificate, once every MeshIdentity is in effect.
+    fn caller(&self, resource: &Resource, dataplane: &Dataplane) -> Caller {
+        let proxy = self.proxy(resource, dataplane);
+        let selected = self.identities.select(&proxy, |_| true);
+        let id =
+            selected.and_then(|(_, identity)| identity.spiffe_id(resource.key.mesh(), &proxy).ok());
+        dataplane.to_caller(proxy.name, id)
     }
 
     /// Returns the number of permissions plus one, so that an inbound always consumes budget.
@@ -205,12 +240,7 @@ impl Permissions {
         if !self.mtls {
             return None;
         }
-        let metrics = self.metrics.as_ref().map(|(_, tags)| tags);
-        let zone = match &resource.owner {
-            Owner::Zone(zone) => zone,
-            Owner::Global => "",
-        };
-        let proxy = dataplane.to_proxy(resource.name_at_owner(), zone, &resource.labels, metrics);
+        let proxy = self.proxy(resource, dataplane);
         let index = match index {
             Some(index) => index,
             None if self.metrics.as_ref()?.0.for_proxy(dataplane).skips_mtls() => return None,

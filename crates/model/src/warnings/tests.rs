@@ -81,6 +81,43 @@ fn identifies_client_only_proxy_by_name() {
     assert!(lines.len() == 2 && lines[1].contains("is ignored for web"), "{lines:?}");
 }
 
+/// Returns a MeshIdentity that gives every proxy the ID `spiffe://TRUST_DOMAIN/SERVICE`.
+fn identity_in(trust_domain: &str) -> Resource {
+    let spec = serde_json::json!({
+        "selector": {"dataplane": {}},
+        "spiffeID": {"trustDomain": trust_domain, "path": "/{{ .Workload }}"},
+    });
+    policy(Kind::MeshIdentity, "main", &spec.to_string())
+}
+
+fn allow_id(id: &str) -> Resource {
+    let client = serde_json::json!({"spiffeID": {"type": "Exact", "value": id}});
+    let spec = serde_json::json!({"rules": [{"default": {"allow": [client]}}]});
+    policy(Kind::MeshTrafficPermission, "by-id", &spec.to_string())
+}
+
+#[test]
+fn warns_about_calls_denied_to_mesh_identity() {
+    let state = snapshot([
+        strict_mesh(),
+        proxy("api"),
+        proxy("web"),
+        identity_in("example.org"),
+        allow_id("spiffe://example.org/web"),
+    ]);
+    let denied_by = |change: Resource| {
+        let mut lines = warnings_for(&state, change);
+        lines.retain(|line| line.starts_with("now denied"));
+        lines
+    };
+    let from_web =
+        ["now denied in mesh default: web → api", "now denied in mesh default: web → web"];
+
+    assert_eq!(denied_by(allow_id("spiffe://example.org/api")), from_web, "another permission");
+    assert_eq!(denied_by(identity_in("example.com")), from_web, "another ID");
+    assert_eq!(denied_by(allow_id("spiffe://default/web")), [""; 0], "the same proxy");
+}
+
 #[test]
 fn warns_about_skipping_permissive_mode() {
     let plain = mesh("default").resource(Owner::Global, 1);

@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Outbound, Prometheus, SERVICE_TAG, Tags};
+use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Outbound, Prometheus, Tags};
 use higuma_model::{Key, Kind, Resource};
 use higuma_policy::identity::{Identities, MeshIdentity};
-use higuma_policy::plan::{Caller, Collector, SPIFFE_ID_KEY};
+use higuma_policy::plan::{Caller, Collector};
 use higuma_policy::services::{ExternalService, Pem, ServicePort, ServiceRef, VirtualOutbound};
 use higuma_policy::{BackendName, Labels, MeshContext, Policies, Protocol, Proxy, Services};
 use imbl::{OrdMap, OrdSet};
@@ -91,17 +91,9 @@ impl MeshWorld {
 
     /// Returns the names in a proxy's certificate.
     pub(crate) fn caller(&self, zone: &str, key: &Key, dataplane: &Dataplane) -> Caller {
-        let (proxy, networking) = (self.proxy(zone, key, dataplane), &dataplane.networking);
-        let inbounds = networking.inbound.iter().map(|inbound| &inbound.tags);
-        let tags = inbounds.chain(networking.gateway.iter().map(|gateway| &gateway.tags)).flatten();
-        let mut caller: Caller = tags.map(|(key, value)| (key.clone(), value.clone())).collect();
-        if caller.is_empty() {
-            // The path of its SPIFFE ID.
-            caller.insert((SERVICE_TAG.to_owned(), format!("dataplane/{}", proxy.name)));
-        }
+        let proxy = self.proxy(zone, key, dataplane);
         let id = self.spiffe_id(key.mesh(), &proxy).and_then(Result::ok);
-        caller.extend(id.map(|id| (SPIFFE_ID_KEY.to_owned(), id)));
-        caller
+        dataplane.to_caller(proxy.name, id)
     }
 
     /// Returns the ID that a MeshIdentity gives a proxy, if one selects it.
