@@ -13,6 +13,7 @@ use imbl::OrdMap;
 use kube::Client;
 use kube::runtime::watcher::{self, Event};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{self, Type, text};
@@ -26,6 +27,9 @@ use crate::{crd, manifest};
 const PAGE_SIZE: u32 = 100;
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(3);
+/// How long a watch must stay up to reset its backoff. A successful list proves nothing, because a
+/// role may permit lists but not watches.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// Interval between requests for the service account keys, which also detect an outage.
 const KEYS_INTERVAL: Duration = Duration::from_secs(15);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -102,24 +106,39 @@ impl Watcher {
         table: impl Fn(&mut Cluster) -> &mut Table<T> + Send,
     ) -> Infallible {
         let start = || watcher::watcher(of.api(&self.client, namespace), config.clone()).boxed();
-        let (mut events, mut listed, mut failures) = (start(), OrdMap::new(), None);
+        let mut events = start();
+        let mut listed = OrdMap::new();
+        let mut listed_from: Option<Arc<str>> = None;
+        let mut watching_since: Option<Instant> = None;
+        let mut delays = backoff();
+        let mut has_warned = false;
+
         loop {
             let event = match events.next().await.expect("invariant: a watcher never ends") {
                 Ok(event) => event,
                 Err(error) => {
-                    let backoff = failures.get_or_insert_with(|| {
-                        // An outage is logged once, by `poll_keys`.
-                        if is_response(&error) {
-                            tracing::warn!(kind = of.kind(), %error, "watch failed; retrying");
-                        }
-                        backoff()
-                    });
-                    tokio::time::sleep(backoff.next_delay()).await;
-                    // A server whose etcd was restored would wait for the old resource version.
-                    events = start();
+                    if watching_since.take().is_some_and(|since| since.elapsed() >= STABLE_AFTER) {
+                        delays = backoff();
+                        has_warned = false;
+                    }
+
+                    // An outage is logged once, by `poll_keys`.
+                    if is_response(&error) && !has_warned {
+                        tracing::warn!(kind = of.kind(), %error, "watch failed; retrying");
+                        has_warned = true;
+                    }
+
+                    let can_resume = self.can_resume(&error, listed_from.as_deref()).await;
+                    tokio::time::sleep(delays.next_delay()).await;
+                    if can_resume {
+                        watching_since = Some(Instant::now());
+                    } else {
+                        events = start();
+                    }
                     continue;
                 }
             };
+
             let (key, item) = match event {
                 Event::Init => {
                     listed.clear();
@@ -131,15 +150,17 @@ impl Watcher {
                     continue;
                 }
                 Event::InitDone => {
-                    let (cluster, items) = (Some(self.uid().await), std::mem::take(&mut listed));
+                    listed_from = Some(self.uid().await);
+                    let cluster = listed_from.clone();
+                    let items = std::mem::take(&mut listed);
                     self.cluster.send_modify(|state| *table(state) = Table { cluster, items });
-                    failures = None;
+                    watching_since = Some(Instant::now());
                     continue;
                 }
                 Event::Apply(object) => (T::key(&object), T::parse(object).map(Arc::new)),
                 Event::Delete(object) => (T::key(&object), None),
             };
-            failures = None;
+
             self.cluster.send_if_modified(|state| {
                 let items = &mut table(state).items;
                 let is_changed = items.get(&key) != item.as_ref();
@@ -150,6 +171,22 @@ impl Watcher {
                 }
                 is_changed
             });
+        }
+    }
+
+    /// Returns whether a failed watch can continue from its resource version instead of listing again:
+    /// only its connection broke, and the cluster with the UID `listed_from` still responds.
+    ///
+    /// During an outage, etcd may have been restored. The API server would then accept the old resource
+    /// version and silently wait for it.
+    async fn can_resume(&self, error: &watcher::Error, listed_from: Option<&str>) -> bool {
+        if !matches!(error, watcher::Error::WatchFailed(kube::Error::ReadEvents(_))) {
+            return false;
+        }
+
+        match tokio::time::timeout(REQUEST_TIMEOUT, self.fetch_uid()).await {
+            Ok(Ok(uid)) => listed_from == Some(&*uid),
+            Ok(Err(_)) | Err(_) => false,
         }
     }
 
@@ -210,3 +247,6 @@ fn is_response(error: &watcher::Error) -> bool {
     use watcher::Error::{InitialListFailed, WatchStartFailed};
     matches!(error, InitialListFailed(kube::Error::Api(_)) | WatchStartFailed(kube::Error::Api(_)))
 }
+
+#[cfg(test)]
+mod tests;

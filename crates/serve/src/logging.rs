@@ -15,7 +15,7 @@ const DEFAULT_FILTER: &str = "info";
 /// ten times a second; the store logs the relevant events itself. hickory logs every query twice,
 /// and kube every failed request.
 const DEPENDENCY_FILTER: &str = "openraft=warn,openraft::core=error,openraft::replication=error,\
-    openraft::engine::handler=error,hickory_server=warn,kube_client=off";
+    openraft::engine::handler=error,hickory_server=warn,kube_client=off,kube_runtime=error";
 
 /// The log output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,0 +1,137 @@
+//! Tests of a watch against an in-memory API server, in virtual time.
+
+use std::io;
+use std::sync::Mutex;
+
+use futures::stream;
+use higuma_serve::axum::body::Body;
+use higuma_serve::axum::extract::State;
+use higuma_serve::axum::response::{IntoResponse as _, Response};
+use higuma_serve::axum::{Json, Router};
+use http::{StatusCode, Uri};
+use serde_json::json;
+
+use super::*;
+
+const RUN_TIME: Duration = Duration::from_secs(100);
+
+/// What happens to every watch.
+#[derive(Clone, Copy)]
+enum Fault {
+    Forbidden,
+    /// The connection is reset after this time.
+    Reset(Duration),
+    /// The connection is reset, and the next request fails too.
+    Outage,
+    /// The connection is reset, and another cluster takes over the address.
+    Replaced,
+}
+
+#[derive(Clone)]
+struct ApiServer {
+    fault: Fault,
+    uid: u32,
+    fails_next_request: bool,
+    lists: usize,
+    /// When each watch started.
+    watches: Vec<Instant>,
+}
+
+impl ApiServer {
+    /// Returns the time between the starts of the last two watches.
+    fn last_interval(&self) -> Duration {
+        let [previous, last] = self.watches.last_chunk().unwrap();
+        *last - *previous
+    }
+}
+
+async fn respond(State(server): State<Arc<Mutex<ApiServer>>>, uri: Uri) -> Response {
+    let mut server = server.lock().unwrap();
+    if std::mem::take(&mut server.fails_next_request) {
+        return StatusCode::BAD_GATEWAY.into_response();
+    }
+
+    if uri.path().ends_with("/kube-system") {
+        return Json(json!({"metadata": {"uid": server.uid.to_string()}})).into_response();
+    }
+
+    if !uri.query().is_some_and(|query| query.contains("watch=true")) {
+        server.lists += 1;
+        return Json(json!({"metadata": {"resourceVersion": "7"}, "items": []})).into_response();
+    }
+
+    server.watches.push(Instant::now());
+    match server.fault {
+        Fault::Forbidden => StatusCode::FORBIDDEN.into_response(),
+        Fault::Reset(lifetime) => reset_after(lifetime),
+        Fault::Outage => {
+            server.fails_next_request = true;
+            reset_after(Duration::ZERO)
+        }
+        Fault::Replaced => {
+            server.uid += 1;
+            reset_after(Duration::ZERO)
+        }
+    }
+}
+
+fn reset_after(lifetime: Duration) -> Response {
+    let reset = stream::once(async move {
+        tokio::time::sleep(lifetime).await;
+        Err::<String, io::Error>(io::ErrorKind::ConnectionReset.into())
+    });
+    Response::new(Body::from_stream(reset))
+}
+
+/// Watches namespaces for [`RUN_TIME`], and returns what the server saw.
+async fn watch_under(fault: Fault) -> ApiServer {
+    let server =
+        ApiServer { fault, uid: 1, fails_next_request: false, lists: 0, watches: Vec::new() };
+    let server = Arc::new(Mutex::new(server));
+    let router: Router = Router::new().fallback(respond).with_state(Arc::clone(&server));
+    let watcher = Watcher {
+        client: Client::new(router, "default"),
+        placement: Arc::new(Placement::new(Role::Global, "mesh-system".to_owned(), &[])),
+        cluster: watch::Sender::default(),
+    };
+
+    let config = watcher::Config::default();
+    let watch = watcher.watch(Type::core("Namespace"), "", config, |state| &mut state.namespaces);
+    tokio::time::timeout(RUN_TIME, watch).await.unwrap_err();
+
+    server.lock().unwrap().clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn resumes_after_connection_reset() {
+    let server = watch_under(Fault::Reset(Duration::from_secs(1))).await;
+
+    assert!(server.watches.len() > 1);
+    assert_eq!(server.lists, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lists_again_if_resource_version_may_be_invalid() {
+    for fault in [Fault::Outage, Fault::Replaced] {
+        let server = watch_under(fault).await;
+
+        assert!(server.watches.len() > 1);
+        assert!(server.lists >= server.watches.len(), "only {} lists", server.lists);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn backs_off_while_watches_keep_failing() {
+    for fault in [Fault::Forbidden, Fault::Reset(Duration::ZERO)] {
+        let delay = watch_under(fault).await.last_interval();
+
+        assert!(delay >= MAX_BACKOFF / 2, "{delay:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn resets_backoff_after_stable_watch() {
+    let interval = watch_under(Fault::Reset(STABLE_AFTER)).await.last_interval();
+
+    assert!(interval < STABLE_AFTER + 2 * INITIAL_BACKOFF, "{interval:?}");
+}
