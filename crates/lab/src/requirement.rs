@@ -51,10 +51,7 @@ impl Requirement {
             Self::Docker => {
                 ("Docker with Compose", "timeout 60 docker info && docker compose version")
             }
-            Self::Kubernetes => (
-                "root, cgroup v1 and micromamba",
-                "test $(id -u) = 0 -a -d /sys/fs/cgroup/memory && command -v micromamba",
-            ),
+            Self::Kubernetes => return check_cluster(),
             Self::LoopDevices => ("loop devices (root)", r#"test -w "$(losetup --find)""#),
             Self::Binary(name) => (name, r#"command -v "$0""#),
         };
@@ -79,4 +76,15 @@ impl Requirement {
         }
         true
     }
+}
+
+/// Asks `scripts/cluster`, which names the requirement that is not met.
+fn check_cluster() -> Result<()> {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/cluster");
+    let output = Command::new(script).arg("check").output();
+    let output = output.context("failed to run scripts/cluster")?;
+
+    let reason = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}", reason.trim().trim_start_matches("cluster: "));
+    Ok(())
 }

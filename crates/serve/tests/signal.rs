@@ -14,7 +14,7 @@ async fn sigterm_shuts_down_gracefully() {
     let stop = tasks.token();
     tasks.spawn("signal", async move {
         let pid = std::process::id().to_string();
-        let status = Command::new("kill").args(["-TERM", &pid]).status()?;
+        let status = Command::new("sh").args(["-c", "kill -TERM $0", &pid]).status()?;
         anyhow::ensure!(status.success(), "kill failed");
         stop.cancelled().await;
         Ok(())

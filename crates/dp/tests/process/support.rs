@@ -125,6 +125,6 @@ pub(crate) async fn wait_until_ready(envoy: &Envoy) {
 }
 
 pub(crate) fn signal(pid: u32, name: &str) {
-    let sent = Command::new("kill").args([format!("-{name}"), pid.to_string()]).status();
+    let sent = Command::new("sh").args(["-c", &format!("kill -{name} {pid}")]).status();
     assert!(sent.expect("kill").success(), "no process {pid}");
 }
