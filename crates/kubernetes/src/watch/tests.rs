@@ -77,7 +77,7 @@ async fn respond(State(server): State<Arc<Mutex<ApiServer>>>, uri: Uri) -> Respo
 
 fn reset_after(lifetime: Duration) -> Response {
     let reset = stream::once(async move {
-        tokio::time::sleep(lifetime).await;
+        tokio::time::advance(lifetime).await;
         Err::<String, io::Error>(io::ErrorKind::ConnectionReset.into())
     });
     Response::new(Body::from_stream(reset))
