@@ -2,6 +2,7 @@
 //! drop, tear and reorder unsynced writes on power loss.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
@@ -17,8 +18,6 @@ use tonic::transport::Uri;
 use crate::log::disk::lossy::{Fault, LossyDisk, LossyFile};
 use crate::log::disk::{self, Disk, DiskFile, OsFile, SyncMode};
 
-const MAX_SYNC_LATENCY_MS: u32 = 5;
-
 /// One end of a connection.
 pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -27,11 +26,13 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 /// A pending connection attempt.
 pub type ConnectFuture = BoxFuture<'static, io::Result<TokioIo<Box<dyn Connection>>>>;
 
-/// The network of a simulation.
+/// The network and disk speed of a simulation.
 pub struct Machine {
     pub connect: fn(Uri) -> ConnectFuture,
     /// Serves peer RPCs on the current simulated host until the token is cancelled.
     pub serve: fn(Routes, CancellationToken) -> BoxFuture<'static, ()>,
+    /// The range from which each sync of a log draws its duration, in milliseconds.
+    pub sync_ms: RangeInclusive<u32>,
 }
 
 static MACHINE: OnceLock<Machine> = OnceLock::new();
@@ -85,10 +86,11 @@ fn random() -> u32 {
     getrandom::u32().expect("invariant: the simulated random source is available")
 }
 
-/// Sleeps for a random disk latency.
+/// Sleeps for half of a sync. The log writer does so before and after its data becomes durable.
 pub(crate) async fn disk_latency() {
-    let delay = Duration::from_millis((random() % (MAX_SYNC_LATENCY_MS + 1)).into());
-    tokio::time::sleep(delay).await;
+    let range = &machine().expect("invariant: a simulation is running").sync_ms;
+    let sync_ms = range.start() + random() % (range.end() - range.start() + 1);
+    tokio::time::sleep(Duration::from_millis(u64::from(sync_ms) / 2)).await;
 }
 
 /// A directory on a real or simulated disk.

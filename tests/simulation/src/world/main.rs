@@ -4,6 +4,7 @@
 
 mod checker;
 mod delivery;
+mod environment;
 mod envoy;
 mod faults;
 mod hosts;
@@ -24,13 +25,12 @@ use rand::rngs::StdRng;
 use tracing_subscriber::EnvFilter;
 
 use checker::Checker;
+use environment::Environment;
 use faults::{FaultContext, Faults};
 use record::{GLOBALS, Shared, SimState, Workload, ZONES, proxy_host};
 
 /// Simulated time per step, which is the granularity of message delivery.
 const STEP: Duration = Duration::from_millis(5);
-/// Fault-free period in which the hosts start.
-const WARMUP: Duration = Duration::from_secs(1);
 /// Time allowed to converge after the faults stop. A fenced zone reconnects only after 30 s.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of trace lines printed on failure.
@@ -123,7 +123,8 @@ fn run(args: &Args, dir: &Path) -> ExitCode {
 }
 
 fn simulate(args: &Args, shared: &Shared, mutants: Mutants, steps: &mut u64) -> Result<(), String> {
-    network::install();
+    let mut environment = Environment::new(args.seed);
+    network::install(environment.sync_ms.clone());
     let mut sim = turmoil::Builder::new()
         .rng_seed(args.seed)
         .tick_duration(STEP)
@@ -144,8 +145,11 @@ fn simulate(args: &Args, shared: &Shared, mutants: Mutants, steps: &mut u64) -> 
         let proxy_state = shared.clone();
         sim.host(proxy_host(zone), move || hosts::proxies(zone, proxy_state.clone()));
     }
-    let (mut checker, mut faults) = (Checker::default(), Faults::new(args.seed, WARMUP));
-    let end = WARMUP + Duration::from_secs(args.faults);
+    environment.apply(&sim, shared);
+
+    let mut checker = Checker::default();
+    let mut faults = Faults::new(args.seed, environment.warmup());
+    let end = environment.warmup() + Duration::from_secs(args.faults);
     let mut phase = Phase::Faults;
     loop {
         let now = sim.elapsed();

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -57,14 +58,16 @@ impl Connected for Connection {
     fn connect_info(&self) {}
 }
 
-/// Makes all stores and KDS clients in this process use the simulated network.
-pub(crate) fn install() {
+/// Makes all stores and KDS clients in this process use the simulated network, and disks whose
+/// syncs take `sync_ms` milliseconds.
+pub(crate) fn install(sync_ms: RangeInclusive<u32>) {
     higuma_store::simulated::simulate(higuma_store::simulated::Machine {
         connect: |uri| {
             let connection = async { Ok(TokioIo::new(Box::new(dial(uri).await?) as Box<_>)) };
             connection.boxed()
         },
         serve: |routes, stop| serve(RAFT_PORT, routes, stop).map(drop).boxed(),
+        sync_ms,
     });
     higuma_kds::simulated::simulate(|uri| {
         let connection = async { Ok(TokioIo::new(Box::new(dial(uri).await?) as Box<_>)) };
