@@ -43,6 +43,14 @@ const MUTANTS: &[Mutant] = &[
         seeds: &[1, 2, 3],
     },
     Mutant {
+        name: "stale-admission",
+        defect: "rejects or skips a write based on stale state",
+        test: "admission",
+        nemesis: "wan",
+        seconds: 10,
+        seeds: &[1, 2, 3],
+    },
+    Mutant {
         name: "obey-rollback",
         defect: "a zone syncs from a rolled-back global",
         test: "zones",

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::args::Database;
-use crate::cluster::{Cluster, LabCluster, Plan, Shape};
+use crate::cluster::{Cluster, LabCluster, Plan};
 use crate::history::Recorder;
 use crate::run::{FaultEvent, RunDir, RunRecord};
 use crate::verdict::RunStatus;
@@ -146,17 +146,15 @@ async fn start_cluster(
     dir: &RunDir,
     stop: &CancellationToken,
 ) -> anyhow::Result<Arc<dyn Cluster>> {
-    let shape = match run.workload.needs_zones() {
-        true => Shape::Zones { west_replicas: run.replicas },
-        false => Shape::Globals { spares: run.workload.spares() },
-    };
     let plan = Plan {
         database: run.database,
         dir: dir.path().to_owned(),
         binary: run.binary.clone(),
         envoy: run.envoy.clone(),
         mutant: run.mutant.clone(),
-        shape,
+        shape: run.workload.shape(run.replicas),
+        environment: nemesis::environment(&run.nemesis),
+        seed: run.seed,
         clocks: nemesis::jumps_clocks(&run.nemesis),
         short_log: !run.full_log,
     };

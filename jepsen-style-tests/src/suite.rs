@@ -16,7 +16,7 @@ use crate::{cluster, nemesis, output, runner, workload};
 pub(crate) enum Suite {
     /// Linearizability and traffic under mixed faults
     Smoke,
-    /// Every test under mixed faults, plus corrupt and lost disks
+    /// Every test under mixed faults, plus distant nodes and slow, corrupt and lost disks
     All,
     /// Every test under every compatible nemesis
     Soak,
@@ -29,6 +29,13 @@ type Case = (&'static str, &'static str, u64, usize);
 
 const SMOKE: [Case; 2] = [("register", "mixed", 30, 0), ("traffic", "mixed", 30, 0)];
 const DISK_LOSS: [Case; 2] = [("append", "flip", 10, 0), ("traffic", "lost-zone", 15, 0)];
+const DISTANCE: [Case; 5] = [
+    ("register", "wan", 40, 0),
+    ("register", "slow-disk", 40, 0),
+    ("zone-register", "wan", 40, 0),
+    ("zone-register", "slow-disk", 40, 0),
+    ("admission", "wan", 20, 0),
+];
 const TORTURE: [Case; 6] = [
     ("set", "power-one", 60, 30),
     ("set", "power-all", 60, 30),
@@ -46,10 +53,12 @@ impl Suite {
             Self::Torture => TORTURE.into(),
             Self::All => {
                 let mixed = tests.iter().map(|test| match test.name() {
-                    name @ ("transaction" | "append" | "watch") => (name, "mixed", 15, 0),
+                    name @ ("transaction" | "append" | "watch" | "admission" | "zone-register") => {
+                        (name, "mixed", 15, 0)
+                    }
                     name => (name, "mixed", 30, 0),
                 });
-                DISK_LOSS.into_iter().chain(mixed).collect()
+                DISK_LOSS.into_iter().chain(DISTANCE).chain(mixed).collect()
             }
             Self::Soak => {
                 let under = |nemesis| {
@@ -131,7 +140,7 @@ async fn run_case(
         let faults = dir.faults()?.iter().filter(|event| event.installed.is_some()).count();
         let [built, installed] = count_snapshots(&dir)?;
         *summary += &format!(
-            "\n{test:<12} {nemesis:<12} {status:?}: {faults} faults, {built} snapshots built, \
+            "\n{test:<13} {nemesis:<12} {status:?}: {faults} faults, {built} snapshots built, \
              {installed} installed"
         );
         if status != RunStatus::Held {

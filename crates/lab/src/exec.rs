@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use tokio::io::AsyncWriteExt as _;
@@ -39,6 +40,16 @@ pub fn higuma(args: &str) -> Exec {
 /// Prepares any command that needs no lab.
 pub fn command(program: impl AsRef<OsStr>) -> Exec {
     Exec::new(Ok(clean_env(Command::new(program))))
+}
+
+/// Returns the arguments with which `strace` runs a program and adds `delay` to each of its `fsync`
+/// and `fdatasync` calls. The program keeps its process ID, and its other calls run at full speed.
+pub fn strace_sync_delay(delay: Duration) -> Vec<String> {
+    let options = "--daemonize --follow-forks --seccomp-bpf --quiet=all --output=/dev/null";
+    let mut args: Vec<_> = options.split(' ').map(str::to_owned).collect();
+    args.push("--trace=fsync,fdatasync".to_owned());
+    args.push(format!("--inject=fsync,fdatasync:delay_enter={}us", delay.as_micros()));
+    args
 }
 
 /// Removes the caller's Higuma settings, except for the log level and the Envoy binary.

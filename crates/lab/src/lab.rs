@@ -1,5 +1,6 @@
 //! Creation, persistence and teardown of a lab.
 
+use std::collections::HashMap;
 use std::fs;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
@@ -9,6 +10,7 @@ use std::sync::Mutex;
 use anyhow::{Context as _, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
+use crate::link::InboundLinks;
 use crate::plan::{Source, plan};
 use crate::{Backend, Loopback, Namespaces, Process, Supervisor, Topology, lock};
 
@@ -24,6 +26,8 @@ pub struct Lab {
     pub(crate) supervisor: Supervisor,
     pub(crate) backend: Box<dyn Backend>,
     pub(crate) state: Mutex<State>,
+    /// The emulated links, by receiving node.
+    pub(crate) links: Mutex<HashMap<String, InboundLinks>>,
     dir: PathBuf,
     temporary: bool,
 }
@@ -110,7 +114,14 @@ impl Lab {
     fn new(state: State, backend: impl Backend, dir: &Path) -> Result<Self> {
         let dir = std::path::absolute(dir)?;
         let (supervisor, backend) = (Supervisor::new(&state.id, &dir), Box::new(backend));
-        Ok(Self { supervisor, backend, state: Mutex::new(state), dir, temporary: false })
+        Ok(Self {
+            supervisor,
+            backend,
+            state: Mutex::new(state),
+            links: Mutex::default(),
+            dir,
+            temporary: false,
+        })
     }
 
     /// Leaves the processes running for a later [`Lab::open`].

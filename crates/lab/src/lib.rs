@@ -22,6 +22,8 @@
 //! To act before anything starts (write a file, mount a disk, use an address in a flag), call
 //! [`Lab::temporary`] or [`Lab::create`], and later [`Lab::up`].
 //!
+//! [`Lab::set_links`] emulates distance between nodes, and [`Settings::sync_delay`] a slow disk.
+//!
 //! # Names and selectors
 //!
 //! A *node* is a host with one IP address. It runs one *process* of the same name, except that
@@ -59,6 +61,7 @@ mod endpoint;
 mod exec;
 mod lab;
 mod lifecycle;
+mod link;
 mod network;
 mod plan;
 mod requirement;
@@ -68,8 +71,9 @@ mod wait;
 
 pub use backend::{Backend, Compose, Loopback, Namespaces};
 pub use endpoint::{Connection, Endpoint, Response};
-pub use exec::{Exec, Output, binary, command, higuma, use_current_exe};
+pub use exec::{Exec, Output, binary, command, higuma, strace_sync_delay, use_current_exe};
 pub use lab::Lab;
+pub use link::Link;
 pub use network::Network;
 pub use plan::{Process, Role, port};
 pub use requirement::Requirement;

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use crate::supervisor::Handle;
 use crate::{
     Lab, Node, NodeKind, Process, Role, Settings, Signal, Status, Workload, binary, eventually,
-    lock,
+    lock, strace_sync_delay,
 };
 
 /// Installs the redirect rules, then runs a proxy as their exempt user. It keeps root's access to the
@@ -214,6 +214,10 @@ impl Lab {
             ensure!(!address.is_loopback(), "{name} needs a backend with network namespaces");
             let mut command = self.command(name, "sh")?;
             command.args(["-c", TRANSPARENT_PROXY]).arg(binary);
+            command
+        } else if let Some(delay) = settings.sync_delay {
+            let mut command = self.command(name, "strace")?;
+            command.args(strace_sync_delay(delay)).arg(binary);
             command
         } else {
             self.command(name, binary)?

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -330,6 +331,7 @@ pub struct Settings {
     pub(crate) flags: BTreeMap<String, Vec<String>>,
     pub(crate) env: BTreeMap<String, String>,
     pub(crate) binary: Option<PathBuf>,
+    pub(crate) sync_delay: Option<Duration>,
 }
 
 impl Settings {
@@ -368,9 +370,16 @@ impl Settings {
         Self { binary: Some(path.into()), ..self }
     }
 
+    /// Emulates a slow disk under a control plane, by adding `delay` to each of its syncs. Requires
+    /// `strace`, and has no effect in Compose.
+    pub fn sync_delay(self, delay: Duration) -> Self {
+        Self { sync_delay: Some(delay), ..self }
+    }
+
     pub(crate) fn merge(&mut self, overrides: Self) {
         self.flags.extend(overrides.flags);
         self.env.extend(overrides.env);
         self.binary = overrides.binary.or_else(|| self.binary.take());
+        self.sync_delay = overrides.sync_delay.or(self.sync_delay);
     }
 }

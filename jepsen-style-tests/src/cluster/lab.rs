@@ -13,7 +13,7 @@ use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::task::spawn_blocking;
 
 use super::injector::Injector;
-use super::{Alive, Cluster, Node, Plan, Role};
+use super::{Alive, Cluster, Node, Plan, Role, Shape};
 use crate::nemesis::{FailStop, Fault};
 
 /// A running lab. Dropping it removes its processes, disks and files.
@@ -31,13 +31,15 @@ impl LabCluster {
     pub(crate) async fn up(plan: &Plan) -> Result<Self> {
         let dir = TempDir::with_prefix_in("lab-", &plan.dir)?;
         let lab = Arc::new(plan.create_lab(dir.path()).await?);
+        plan.environment.apply(&lab, plan.seed)?;
         if plan.clocks {
             super::clock::enable(&lab).await?;
         }
         let mut nodes = Vec::new();
         for higuma_lab::Node { name, zone, kind, .. } in lab.topology().nodes {
+            let stores_policies = zone.is_none() || plan.shape == Shape::StandaloneZone;
             let role = match kind {
-                NodeKind::ControlPlane { .. } if zone.is_none() => Role::Global,
+                NodeKind::ControlPlane { .. } if stores_policies => Role::Global,
                 NodeKind::ControlPlane { .. } => Role::Remote,
                 NodeKind::Ingress | NodeKind::Egress => Role::Ingress,
                 NodeKind::Workload(_) => Role::Workload,

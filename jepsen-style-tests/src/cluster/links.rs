@@ -1,39 +1,54 @@
 //! Network faults, as iptables rules in the receiver's namespace so that senders see no error.
 //!
-//! Both `INPUT` chains are rewritten on every change. `mangle` delays packets before `filter` drops
-//! them, so a delayed packet is lost if its link fails in the meantime.
+//! `filter INPUT` is rewritten on every change. The lab delays packets before they reach it, so a
+//! delayed packet is lost if its link fails in the meantime.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
 
 use anyhow::Result;
-use higuma_lab::{Lab, Network};
+use higuma_lab::{Lab, Link, Network};
 
-use super::delay::{DelayQueue, Delays};
 use crate::nemesis::Fault;
 
 /// The state of one node's inbound links.
 #[derive(Debug, Default)]
 pub(super) struct Links {
-    faults: Vec<Fault>,
     /// The rules of each half-open fault, which match the connections open at its installation.
     half_open: Vec<(Fault, String)>,
-    queue: Option<DelayQueue>,
-    /// Numbers are not reused, because child processes inherit a queue's socket and keep it bound.
-    queue_number: u16,
+    /// The links that faults delay, by sender.
+    delays: BTreeMap<String, Link>,
 }
 
 impl Links {
-    /// Rebinds the delay queue after a restart. A container's new namespace inherits only the rules.
+    /// Recreates the delays after a restart. A container's new namespace inherits only the rules.
     pub(super) fn reattach(&mut self, lab: &Lab, node: &str) -> Result<()> {
-        self.queue.take().map_or(Ok(()), |_| self.reconcile(lab, node, &self.faults.clone()))
+        let delays = self.delays.clone();
+        self.set_delays(lab, node, BTreeMap::new())?;
+        self.set_delays(lab, node, delays)
     }
 
-    /// Replaces the rules of `node` with those for `faults`.
+    fn set_delays(&mut self, lab: &Lab, node: &str, delays: BTreeMap<String, Link>) -> Result<()> {
+        for sender in self.delays.keys().filter(|sender| !delays.contains_key(*sender)) {
+            lab.set_one_way_links(sender, node, Link::default())?;
+        }
+        for (sender, link) in &delays {
+            if self.delays.get(sender) != Some(link) {
+                lab.set_one_way_links(sender, node, *link)?;
+            }
+        }
+        self.delays = delays;
+        Ok(())
+    }
+
+    /// Replaces the delays and rules of `node` with those for `faults`.
     pub(super) fn reconcile(&mut self, lab: &Lab, node: &str, faults: &[Fault]) -> Result<()> {
-        self.faults = faults.into();
+        self.set_delays(lab, node, total_delays(faults, node))?;
+
         let network = lab.network(node)?;
-        let (mut filter, mut mangle, mut delays) = (String::new(), String::new(), Delays::new());
+        let mut filter = String::new();
         self.half_open.retain(|(fault, _)| faults.contains(fault));
         for fault in faults {
             let sources = senders(fault, node).iter().map(|peer| lab.addresses(peer));
@@ -43,11 +58,7 @@ impl Links {
                     Fault::HalfOpen { .. } if is_new => {
                         self.half_open.push((fault.clone(), blackhole_rules(&network, source)?));
                     }
-                    Fault::HalfOpen { .. } => {}
-                    Fault::Slow { delay_ms, jitter_ms, .. } => {
-                        let total = delays.entry(source).or_default();
-                        *total = (total.0 + delay_ms, total.1 + jitter_ms);
-                    }
+                    Fault::HalfOpen { .. } | Fault::Slow { .. } => {}
                     Fault::Lossy { percent, .. } => writeln!(
                         filter,
                         "-A INPUT -s {source} -m statistic --mode random --probability {} -j DROP",
@@ -58,23 +69,24 @@ impl Links {
             }
         }
         filter.extend(self.half_open.iter().map(|(_, rules)| rules.as_str()));
-        if self.queue.is_none() && !delays.is_empty() {
-            self.queue_number = self.queue_number.wrapping_add(1);
-            self.queue = Some(DelayQueue::start(&network, self.queue_number)?);
-        }
-        let target = format!("NFQUEUE --queue-num {} --queue-bypass", self.queue_number);
-        delays
-            .keys()
-            .try_for_each(|source| writeln!(mangle, "-A INPUT -s {source} -j {target}"))?;
-        self.queue.as_ref().map(|queue| queue.set(delays)).transpose()?;
-        let rules =
-            format!("*mangle\n-F INPUT\n{mangle}COMMIT\n*filter\n-F INPUT\n{filter}COMMIT\n");
-        network.configure("iptables-restore --noflush --wait 60", &rules)?;
-        if mangle.is_empty() {
-            self.queue = None;
-        }
-        Ok(())
+
+        let rules = format!("*filter\n-F INPUT\n{filter}COMMIT\n");
+        network.configure("iptables-restore --noflush --wait 60", &rules)
     }
+}
+
+/// Adds up the delays that `faults` impose on packets to `node`, by sender.
+fn total_delays(faults: &[Fault], node: &str) -> BTreeMap<String, Link> {
+    let mut links = BTreeMap::<String, Link>::new();
+    for fault in faults {
+        let Fault::Slow { delay_ms, jitter_ms, .. } = *fault else { continue };
+        for sender in senders(fault, node) {
+            let link = links.entry(sender.clone()).or_default();
+            link.delay += Duration::from_millis(delay_ms.into());
+            link.jitter += Duration::from_millis(jitter_ms.into());
+        }
+    }
+    links
 }
 
 /// Returns the nodes whose packets to `node` are affected by `fault`.

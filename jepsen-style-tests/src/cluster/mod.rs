@@ -5,8 +5,8 @@
 
 mod clock;
 mod corruption;
-mod delay;
 mod disk;
+mod environment;
 mod fsync;
 mod host;
 mod injector;
@@ -19,6 +19,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use async_trait::async_trait;
+pub(crate) use environment::Environment;
 pub(crate) use lab::LabCluster;
 pub(crate) use plan::{Plan, REQUIREMENTS, Shape};
 use tokio::net::{TcpStream, UdpSocket};
@@ -28,6 +29,7 @@ use crate::nemesis::{FailStop, Fault};
 /// The function of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Role {
+    /// A node that stores meshes and policies, which includes the replicas of a standalone zone.
     Global,
     Remote,
     Ingress,

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use higuma_lab::{Compose, Lab, Namespaces, Requirement, Settings, Topology, Workload};
 use serde_json::json;
 
+use super::Environment;
 use crate::args::Database;
 use crate::workload::WORKLOADS;
 
@@ -21,13 +22,15 @@ pub(crate) const REQUIREMENTS: [Requirement; 5] = [
 /// The space that one sparse disk image and a copy of its data occupy in a long run.
 const MIB_PER_DISK: u64 = 128;
 
-/// The nodes that run in addition to three global nodes.
+/// The nodes of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
-    /// Idle hosts for further global nodes.
+    /// Three global nodes, and idle hosts for further ones.
     Globals { spares: u8 },
-    /// Zones east and west, each with an ingress and workloads. East has one replica.
+    /// Three global nodes, and zones east and west with ingresses and workloads. East has one replica.
     Zones { west_replicas: u8 },
+    /// Three replicas of a zone, without a global control plane.
+    StandaloneZone,
 }
 
 /// The specification of a cluster.
@@ -40,6 +43,9 @@ pub(crate) struct Plan {
     pub(crate) envoy: Option<PathBuf>,
     pub(crate) mutant: Option<String>,
     pub(crate) shape: Shape,
+    pub(crate) environment: Environment,
+    /// Determines the delays of the environment.
+    pub(crate) seed: u64,
     /// Whether control planes run under libfaketime, which clock faults require.
     pub(crate) clocks: bool,
     /// Whether to shorten the Raft log so that a run includes snapshots and purges.
@@ -70,14 +76,15 @@ impl Plan {
             settings = settings.env("HIGUMA_ENVOY", std::path::absolute(envoy)?.display());
         }
         // Each test creates its own meshes and policies.
-        let base = Topology::new().globals(3).manifests(&[]).configure("*", settings);
+        let base = Topology::new().manifests(&[]).configure("*", settings);
         let (mut topology, control_planes) = match self.shape {
-            Shape::Globals { spares } => (base.spare_globals(spares), "global"),
+            Shape::Globals { spares } => (base.globals(3).spare_globals(spares), "global"),
+            Shape::StandaloneZone => (base.zone("west", 3), "remote"),
             Shape::Zones { west_replicas } => {
                 // The Compose files give zone west three replicas and a second ingress.
                 let is_compose = self.database == Database::Compose;
                 let west_replicas = if is_compose { 3 } else { west_replicas };
-                let zones = base.zone("east", 1).zone("west", west_replicas);
+                let zones = base.globals(3).zone("east", 1).zone("west", west_replicas);
                 let zones = ["east", "west"].into_iter().fold(zones, add_proxies);
                 (if is_compose { zones.ingress("west") } else { zones }, "global,remote")
             }
@@ -90,7 +97,9 @@ impl Plan {
             // A process refuses to start with a mutant that it does not implement.
             let selector = match mutant.as_str() {
                 "obey-rollback" | "empty-list-deletes" => "remote",
-                "split-transaction" | "forget-keys" | "skip-versions" => "global",
+                "split-transaction" | "forget-keys" | "skip-versions" | "stale-admission" => {
+                    "global"
+                }
                 _ => control_planes,
             };
             topology = topology.configure(selector, Settings::new().env("HIGUMA_MUTANT", mutant));

@@ -33,6 +33,8 @@ async fn start(shape: Shape, clocks: bool) -> Result<(TempDir, LabCluster)> {
         envoy: Some(envoy.into()),
         mutant: None,
         shape,
+        environment: Environment::Local,
+        seed: 0,
         clocks,
         short_log: true,
     };

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) use disk_fault::{DiskFault, FailStop, check_fail_stops};
 pub(crate) use drive::drive;
 pub(crate) use schedule::{
-    ScheduledFault, jumps_clocks, loses_history, names, needs_disks_or_clocks, schedule,
+    ScheduledFault, environment, jumps_clocks, loses_history, names, needs_disks_or_clocks,
+    schedule,
 };
 
 /// A fault to inject. Nodes are identified by their names in the cluster.

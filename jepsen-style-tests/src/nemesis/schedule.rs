@@ -10,7 +10,7 @@ use anyhow::bail;
 
 use super::Fault;
 use super::targets::Targets;
-use crate::cluster::Node;
+use crate::cluster::{Environment, Node};
 use crate::rng::Rng;
 
 /// A fault with its start and end times, relative to the start of the nemesis.
@@ -52,6 +52,7 @@ struct Nemesis {
     /// The processes and links that it may affect.
     scope: Scope,
     lanes: u8,
+    environment: Environment,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,9 +65,11 @@ pub(super) enum Scope {
     AllGlobals,
     /// One global node at a time.
     OneGlobal,
+    /// Each global node in turn.
+    GlobalsInTurn,
 }
 
-const NEMESES: [Nemesis; 22] = {
+const NEMESES: [Nemesis; 24] = {
     use Kind::*;
     use Scope::*;
     [
@@ -90,6 +93,14 @@ const NEMESES: [Nemesis; 22] = {
         nemesis("restart-all", &[Kill], AllGlobals, 1),
         nemesis("power-one", &[PowerCut], OneGlobal, 1),
         nemesis("power-all", &[PowerCut], AllGlobals, 1),
+        Nemesis {
+            environment: Environment::Wan,
+            ..nemesis("wan", &[Kill, Pause, PowerCut, Partition], GlobalsInTurn, 1)
+        },
+        Nemesis {
+            environment: Environment::SlowDisks,
+            ..nemesis("slow-disk", &[Kill, PowerCut, Partition], GlobalsInTurn, 1)
+        },
         nemesis(
             "mixed",
             &[Kill, Pause, PowerCut, Partition, OneWay, HalfOpen, Slow, Lossy, DiskFull],
@@ -112,7 +123,7 @@ impl Nemesis {
 }
 
 const fn nemesis(name: &'static str, kinds: &'static [Kind], scope: Scope, lanes: u8) -> Nemesis {
-    Nemesis { name, kinds, scope, lanes }
+    Nemesis { name, kinds, scope, lanes, environment: Environment::Local }
 }
 
 /// Initial period without faults.
@@ -128,10 +139,20 @@ const MAX_FAULT_MS: u64 = 6000;
 const GAP_MS: (u64, u64) = (300, 4000);
 /// A rollback needs operator action, so it happens only once, after some data has been written.
 const ROLLBACK_AT_PERCENT: u64 = 40;
+/// The share of the schedule in which a slow environment is tested without faults.
+const STEADY_PERCENT: u64 = 35;
+/// In a slow environment, a shorter fault could end before the failover does.
+const SLOW_FAILOVER_MS: u64 = 3000;
 
 /// Returns the names of all nemeses.
 pub(crate) fn names() -> Vec<&'static str> {
     NEMESES.iter().map(|nemesis| nemesis.name).collect()
+}
+
+/// Returns the environment in which a nemesis injects its faults.
+pub(crate) fn environment(nemesis: &str) -> Environment {
+    let entry = NEMESES.iter().find(|entry| entry.name == nemesis);
+    entry.map_or(Environment::Local, |entry| entry.environment)
 }
 
 /// Returns whether a nemesis shifts clocks.
@@ -196,14 +217,23 @@ fn schedule_lane(
     let mut faults = Vec::new();
     let mut at = if once { WARMUP_MS.max(end * ROLLBACK_AT_PERCENT / 100) } else { WARMUP_MS };
     let max_duration = (end / 6).clamp(MIN_FAULT_MS, MAX_FAULT_MS);
+    let mut min_duration = MIN_FAULT_MS;
+    if nemesis.environment != Environment::Local {
+        at = at.max(end * STEADY_PERCENT / 100);
+        min_duration = SLOW_FAILOVER_MS.min(max_duration);
+    }
     loop {
         at += rng.between(GAP_MS.0, GAP_MS.1.min(GAP_MS.0 + end / 4));
-        let until = at + rng.between(MIN_FAULT_MS, max_duration);
+        let until = at + rng.between(min_duration, max_duration);
         if until > end {
             return faults;
         }
         let kind = rng.choose(nemesis.kinds).copied();
-        if let Some(fault) = kind.and_then(|kind| targets.fault(kind, rng)) {
+        let fault = kind.and_then(|kind| match nemesis.scope {
+            Scope::GlobalsInTurn => targets.outage(kind, faults.len()),
+            _ => targets.fault(kind, rng),
+        });
+        if let Some(fault) = fault {
             let (at, until) = (Duration::from_millis(at), Duration::from_millis(until));
             faults.push(ScheduledFault { at, until, fault });
         }

@@ -152,6 +152,19 @@ impl Targets {
         })
     }
 
+    /// Takes one global node out of the cluster. Successive turns hit each node, and so the leader.
+    pub(super) fn outage(&self, kind: Kind, turn: usize) -> Option<Fault> {
+        let mut others = self.globals.clone();
+        let nodes = vec![others.remove(turn % self.globals.len())];
+        match kind {
+            Kind::Kill => Some(Fault::Kill { nodes }),
+            Kind::Pause => Some(Fault::Pause { nodes }),
+            Kind::PowerCut => Some(Fault::PowerCut { nodes }),
+            Kind::Partition => Some(Fault::Partition { left: nodes, right: others }),
+            _ => None,
+        }
+    }
+
     /// Picks one node, or all global nodes, to kill or pause.
     fn pick_processes(&self, rng: &mut Rng) -> Option<Vec<String>> {
         if self.scope == Scope::AllGlobals || rng.percent(ALL_GLOBALS_PERCENT) {

@@ -99,6 +99,8 @@ fn schedules_vary_by_seed_and_cover_all_kinds() {
             ("restart-all", 1),
             ("power-one", 1),
             ("power-all", 1),
+            ("wan", 4),
+            ("slow-disk", 3),
             ("mixed", 9),
             ("everything", 9),
         ]

@@ -1,5 +1,6 @@
 //! Client workloads and their checkers.
 
+mod admission;
 mod append;
 pub(crate) mod availability;
 mod churn;
@@ -10,6 +11,7 @@ mod register;
 mod requests;
 mod set;
 pub(crate) mod slow_disk;
+mod steady;
 mod traffic;
 mod transaction;
 mod watch;
@@ -27,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::requests::WORKLOADS;
 use crate::client::{self, Client};
-use crate::cluster::{Cluster, Role};
+use crate::cluster::{Cluster, Environment, Role, Shape};
 use crate::history::{Operation, Outcome, Recorder};
 use crate::nemesis;
 use crate::rng::Rng;
@@ -58,8 +60,25 @@ pub(crate) trait Workload: Send + Sync {
         0
     }
 
+    /// Returns the nodes to start.
+    fn shape(&self, west_replicas: u8) -> Shape {
+        if self.needs_zones() {
+            Shape::Zones { west_replicas }
+        } else {
+            Shape::Globals { spares: self.spares() }
+        }
+    }
+
     /// Returns the reason the workload cannot run under `nemesis`, if any.
     fn incompatibility(&self, nemesis: &str) -> Option<String> {
+        if self.needs_zones() && nemesis::environment(nemesis) != Environment::Local {
+            return Some(format!(
+                "nemesis {nemesis} is incompatible with test {}, whose deadlines assume fast links \
+                 and disks; use the zone-register test",
+                self.name()
+            ));
+        }
+
         let lost = nemesis::loses_history(nemesis) && !self.needs_zones();
         lost.then(|| {
             format!(
@@ -88,6 +107,8 @@ pub(crate) trait Workload: Send + Sync {
 pub(crate) fn all() -> Vec<Box<dyn Workload>> {
     vec![
         Box::new(register::Register),
+        Box::new(register::ZoneRegister),
+        Box::new(admission::Admission),
         Box::new(membership::Membership::default()),
         Box::new(set::Set),
         Box::new(transaction::Transaction),

@@ -26,12 +26,19 @@ pub(super) async fn mark(State(zone): State<Arc<Zone>>, mut response: Response) 
     response
 }
 
-/// Keeps `/ready` up to date until the zone stops. The status stays 200: a load balancer must not remove the last replica.
+/// Keeps `/ready` up to date until the zone stops. Once the replica has started to serve, the status
+/// stays 200: a load balancer must not remove the last replica.
 pub(crate) async fn report(
     zone: Arc<Zone>,
     mut quorum: watch::Receiver<QuorumStatus>,
     ready: watch::Sender<Readiness>,
 ) -> anyhow::Result<()> {
+    // A replica starts as partitioned, and rejects requests until it finds a quorum or gives up.
+    tokio::select! {
+        () = zone.stop.cancelled() => return Ok(()),
+        serving = quorum.wait_for(|status| *status != QuorumStatus::Partitioned) => drop(serving?),
+    }
+
     loop {
         let current = *quorum.borrow_and_update();
         ready.send_modify(|ready| match current {

@@ -34,7 +34,7 @@ struct Args {
 
 #[derive(clap::Subcommand)]
 enum Benchmark {
-    /// Compare the store with etcd (about 15 minutes)
+    /// Compare the store with etcd (about 10 minutes, as root)
     Store(store::Args),
     /// Measure xDS updates to up to 10,000 fake proxies (about 15 minutes)
     Xds(xds::Args),

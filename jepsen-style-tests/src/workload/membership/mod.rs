@@ -33,7 +33,7 @@ const CLIENTS_PER_NODE: usize = 2;
 
 /// Nemeses that sometimes leave a quorum and never destroy data. Losing acknowledged data on one
 /// node while another is replaced exceeds Raft's guarantees.
-const NEMESES: [&str; 11] = [
+const NEMESES: [&str; 12] = [
     "none",
     "kill",
     "pause",
@@ -43,6 +43,7 @@ const NEMESES: [&str; 11] = [
     "disk",
     "restart-all",
     "power-all",
+    "wan",
     "mixed",
     "everything",
 ];

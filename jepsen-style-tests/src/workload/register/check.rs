@@ -31,6 +31,7 @@ pub(in crate::workload) const OP_GROUPS: [OpGroup<'_>; 2] =
 pub(super) fn check(dir: &Path) -> anyhow::Result<Vec<Verdict>> {
     let mut verdicts = check_safety(dir)?;
     verdicts.push(availability::verdict(&RunDir::open(dir), &OP_GROUPS)?);
+    verdicts.extend(workload::steady::verdict(&RunDir::open(dir), &CLASSES)?);
     Ok(verdicts)
 }
 

@@ -23,6 +23,7 @@ use super::{
     service,
 };
 use crate::client::{self, Client};
+use crate::cluster::Shape;
 use crate::history::{Operation, Outcome};
 use crate::rng::Rng;
 use crate::verdict::Verdict;
@@ -157,6 +158,44 @@ impl Workload for Register {
 
     fn check(&self, dir: &Path) -> anyhow::Result<Vec<Verdict>> {
         check::check(dir)
+    }
+}
+
+/// The `register` workload on the three replicas of a standalone zone.
+pub(crate) struct ZoneRegister;
+
+#[async_trait]
+impl Workload for ZoneRegister {
+    fn name(&self) -> &'static str {
+        "zone-register"
+    }
+
+    fn shape(&self, _west_replicas: u8) -> Shape {
+        Shape::StandaloneZone
+    }
+
+    fn incompatibility(&self, nemesis: &str) -> Option<String> {
+        const NEMESES: [&str; 3] = ["wan", "slow-disk", "mixed"];
+        if NEMESES.contains(&nemesis) {
+            return None;
+        }
+        Some(format!("test zone-register supports only the nemeses {}", NEMESES.join(", ")))
+    }
+
+    async fn prepare(&self, context: &Context) -> anyhow::Result<()> {
+        Register.prepare(context).await
+    }
+
+    async fn run(&self, context: &Context, stop: CancellationToken) -> anyhow::Result<()> {
+        Register.run(context, stop).await
+    }
+
+    async fn finish(&self, context: &Context) -> anyhow::Result<()> {
+        Register.finish(context).await
+    }
+
+    fn check(&self, dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+        Register.check(dir)
     }
 }
 

@@ -1,12 +1,17 @@
-//! A three-member etcd cluster with default timers and no TLS.
+//! Three etcd members, used through the gRPC API.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::{Path, PathBuf};
 
-use higuma_lab::{Lab, eventually};
+use anyhow::{Context as _, Result, bail, ensure};
+use higuma_lab::{Lab, eventually, strace_sync_delay};
+use hyper_util::rt::TokioIo;
 use tokio::process::Child;
 use tonic::transport::{Channel, Endpoint};
 
-use super::client::{self, CHANNELS, Client};
+use super::client::{self, Client};
+use super::cluster::{Cluster, Environment};
 use super::load::Op;
 use crate::support::GLOBALS;
 
@@ -17,68 +22,140 @@ mod proto {
 
 use proto::kv_client::KvClient;
 
-const CLIENT_PORT: u16 = 23790;
-const PEER_PORT: u16 = 23800;
+const CLIENT_PORT: u16 = 2379;
+const PEER_PORT: u16 = 2380;
+/// Number of connections that the clients of one member share, as etcd's own clients do.
+const CHANNELS: usize = 4;
 
-fn url(lab: &Lab, node: &str, port: u16) -> anyhow::Result<String> {
-    Ok(format!("http://{}:{port}", lab.address(node)?))
-}
-
-/// Starts a member on each global node. The members are killed on drop.
-pub(crate) fn start(lab: &Lab, binary: &Path) -> anyhow::Result<Vec<Child>> {
-    let peers = GLOBALS.iter().map(|node| Ok(format!("{node}={}", url(lab, node, PEER_PORT)?)));
-    let peers = peers.collect::<anyhow::Result<Vec<_>>>()?.join(",");
-    let spawn = |node| {
-        let (client, peer) = (url(lab, node, CLIENT_PORT)?, url(lab, node, PEER_PORT)?);
-        let log = std::fs::File::create(lab.dir().join(format!("logs/etcd-{node}.log")))?;
-        let member = lab
-            .exec(node, binary)
-            .args(["--name", node, "--data-dir", &format!("data/etcd-{node}")])
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &peers, "--initial-cluster-state", "new"]);
-        Ok(member.into_command()?.stdout(log.try_clone()?).stderr(log).spawn()?)
-    };
-    GLOBALS.into_iter().map(spawn).collect()
-}
-
-/// An etcd KV client.
-#[derive(Clone)]
+/// An etcd cluster with default timers and mTLS between its members. It uses the hosts and
+/// certificates of a lab whose own processes never start.
 pub(crate) struct Etcd {
-    kv: KvClient<Channel>,
-    unique: u64,
+    members: BTreeMap<String, Child>,
+    lab: Lab,
+    binary: PathBuf,
+    environment: Environment,
 }
 
-/// Creates `count` clients for one member, sharing [`CHANNELS`] connections.
-pub(crate) async fn clients(lab: &Lab, count: usize) -> anyhow::Result<Vec<Etcd>> {
-    let url = url(lab, GLOBALS[0], CLIENT_PORT)?;
-    let mut channels = Vec::new();
-    for _ in 0..CHANNELS.min(count) {
-        channels.push(eventually("etcd accepts connections", || connect(&url)).await?);
+impl Etcd {
+    /// Starts the members, and returns once they have committed a write.
+    pub(crate) async fn start(binary: &Path, environment: Environment) -> Result<Self> {
+        let lab = environment.create_lab().await?;
+        let mut etcd = Self { members: BTreeMap::new(), lab, binary: binary.into(), environment };
+        for node in GLOBALS {
+            etcd.spawn(node).await?;
+        }
+        etcd.wait_until_writable().await?;
+        Ok(etcd)
     }
-    let clients = (0..count).map(|index| Etcd {
-        kv: KvClient::new(channels[index % channels.len()].clone()),
-        unique: u64::try_from(index).unwrap_or_default() << 32,
-    });
-    Ok(clients.collect())
+
+    pub(crate) fn finish(self) -> Result<()> {
+        self.lab.finish()
+    }
+
+    fn peer_url(&self, node: &str) -> Result<String> {
+        Ok(format!("https://{}:{PEER_PORT}", self.lab.address(node)?))
+    }
+
+    fn member(&mut self, node: &str) -> Result<&mut Child> {
+        self.members.get_mut(node).with_context(|| format!("{node} is not a member"))
+    }
+
+    async fn connect(&self, node: &str) -> Result<Channel> {
+        let endpoint = self.lab.local(node, CLIENT_PORT)?;
+        let url = format!("http://{}", endpoint.address);
+        let connector = tower::service_fn(move |_| {
+            let endpoint = endpoint.clone();
+            async move { endpoint.connect().await.map(TokioIo::new) }
+        });
+        Ok(Endpoint::from_shared(url)?.connect_with_connector(connector).await?)
+    }
 }
 
-async fn connect(url: &str) -> anyhow::Result<Channel> {
-    Ok(Endpoint::from_shared(url.to_owned())?.connect().await?)
+impl Cluster for Etcd {
+    type Client = Kv;
+
+    async fn leader(&self) -> Result<String> {
+        eventually("etcd has a leader", || async {
+            for node in GLOBALS {
+                let metrics = self.lab.local(node, CLIENT_PORT)?.get("/metrics").await?;
+                if metrics.body.lines().any(|line| line == "etcd_server_is_leader 1") {
+                    return Ok(node.to_owned());
+                }
+            }
+            bail!("no member is the leader")
+        })
+        .await
+    }
+
+    async fn clients(&self, node: &str, count: usize) -> Result<Vec<Kv>> {
+        let mut channels = Vec::new();
+        for _ in 0..CHANNELS.min(count) {
+            channels.push(self.connect(node).await?);
+        }
+        let shared = channels.into_iter().cycle().take(count);
+        Ok(shared.map(|channel| Kv(KvClient::new(channel))).collect())
+    }
+
+    fn pid(&self, node: &str) -> Result<u32> {
+        self.members.get(node).and_then(Child::id).with_context(|| format!("{node} is not running"))
+    }
+
+    fn kill(&mut self, node: &str) -> Result<()> {
+        Ok(self.member(node)?.start_kill()?)
+    }
+
+    async fn wait_exit(&mut self, node: &str) -> Result<()> {
+        self.member(node)?.wait().await?;
+        Ok(())
+    }
+
+    async fn spawn(&mut self, node: &str) -> Result<()> {
+        let mut peers = Vec::new();
+        for peer in GLOBALS {
+            peers.push(format!("{peer}={}", self.peer_url(peer)?));
+        }
+        let id = self.lab.node(node)?.id().context("not a control plane node")?;
+        let client_url = format!("http://127.0.0.1:{CLIENT_PORT}");
+        let peer_url = self.peer_url(node)?;
+
+        let program = match self.environment.sync_delay {
+            Some(delay) => {
+                self.lab.exec(node, "strace").args(strace_sync_delay(delay)).args([&self.binary])
+            }
+            None => self.lab.exec(node, &self.binary),
+        };
+        let mut command = program
+            .args(["--name", node, "--data-dir", &format!("data/{node}")])
+            .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
+            .args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url])
+            .args(["--initial-cluster", &peers.join(",")])
+            .args(["--peer-client-cert-auth", "--peer-trusted-ca-file", "pki/ca.pem"])
+            .args(["--peer-cert-file", &format!("pki/node-{id}.pem")])
+            .args(["--peer-key-file", &format!("pki/node-{id}-key.pem")])
+            .into_command()?;
+
+        let log_path = self.lab.dir().join(format!("logs/{node}.log"));
+        let log = File::options().create(true).append(true).open(log_path)?;
+        let member = command.stdout(log.try_clone()?).stderr(log).spawn()?;
+        self.members.insert(node.to_owned(), member);
+        Ok(())
+    }
 }
 
-impl Client for Etcd {
-    async fn call(&mut self, op: Op, key: u32) -> anyhow::Result<()> {
-        let key = client::name(key).into_bytes().into();
+/// A client of etcd's key-value service.
+pub(crate) struct Kv(KvClient<Channel>);
+
+impl Client for Kv {
+    async fn call(&mut self, op: Op, key: u32) -> Result<()> {
+        let key = client::name(key).into();
         match op {
             Op::Write => {
-                self.unique += 1;
-                let value = client::value(self.unique).into();
-                self.kv.put(proto::PutRequest { key, value }).await?;
+                let value = client::unique_value().into();
+                self.0.put(proto::PutRequest { key, value }).await?;
             }
             Op::Read => {
-                let response = self.kv.range(proto::RangeRequest { key }).await?.into_inner();
-                anyhow::ensure!(response.count == 1, "written key not found");
+                let response = self.0.range(proto::RangeRequest { key }).await?.into_inner();
+                ensure!(response.count == 1, "written key not found");
             }
         }
         Ok(())

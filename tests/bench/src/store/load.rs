@@ -16,6 +16,15 @@ pub(crate) enum Op {
     Read,
 }
 
+impl Op {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Write => "write",
+            Self::Read => "read",
+        }
+    }
+}
+
 /// Number of keys, comparable to the resource count of a small mesh.
 pub(crate) const KEYS: u32 = 1000;
 

@@ -32,6 +32,7 @@ mod openapi;
 mod outages;
 mod policies;
 mod recovery;
+mod regions;
 mod replicas;
 mod secrets;
 mod support;
