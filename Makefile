@@ -7,7 +7,10 @@ STEP := scripts/step
 # Builds only the product, without test features.
 PRODUCT := --locked --package higuma-cli --bin higuma
 BUILD_DEMO := cargo build $(PRODUCT) --package higuma-e2e --bin demo
-E2E := cargo test --workspace --locked --test e2e --
+E2E := --filterset 'binary(e2e)'
+RUN_LONG := scripts/run-tests long --test-threads 1
+# Makes targets in order, continues after a failure, and ends with the skips and the failures.
+RUN_ALL := scripts/summarize $(MAKE) --no-print-directory -j1 --keep-going
 
 export HIGUMA_ENVOY ?= $(CURDIR)/.tools/envoy-1.40.0/envoy
 
@@ -19,13 +22,19 @@ help:
 
 ##@ Try it
 
-demo: setup ## Run a two-zone mesh through a series of failures (KEEP=1 leaves it running)
+demo: envoy ## Run a two-zone mesh through a series of failures (KEEP=1 leaves it running)
 	$(BUILD_DEMO)
 	@$(BIN)/demo $(if $(filter-out 0,$(KEEP)),--keep)
 
-k8s-demo: setup ## Move a service from a VM to Kubernetes (as root, or CONTEXT=name ADDRESS=ip)
+k8s-demo: envoy ## Move a service from a VM to Kubernetes (as root, or CONTEXT=name ADDRESS=ip)
+ifdef CONTEXT
+	$(if $(ADDRESS),,$(error CONTEXT requires ADDRESS, at which pods reach this machine))
+	@command -v helm >/dev/null || { echo '$@: requires helm' >&2; exit 1; }
+	@kubectl --context $(CONTEXT) get nodes >/dev/null
+else
+	@scripts/cluster setup
+endif
 	$(BUILD_DEMO)
-	@$(if $(CONTEXT),,scripts/cluster setup)
 	@$(BIN)/demo --kubernetes $(CONTEXT) $(ADDRESS)
 
 install: ## Install higuma and Envoy (PREFIX, DESTDIR)
@@ -34,13 +43,15 @@ install: ## Install higuma and Envoy (PREFIX, DESTDIR)
 uninstall: ## Remove the installed files
 	@scripts/install --uninstall
 
-lab-up: setup ## Start a two-zone mesh in Docker Compose
+lab-up: envoy ## Start a two-zone mesh in Docker Compose
+	@scripts/setup-docker
 	$(BUILD_DEMO)
 	@scripts/lab up
 
-lab-demo: setup ## Run the demo in a temporary Compose project (as root)
-	$(BUILD_DEMO)
+lab-demo: envoy ## Run the demo in a temporary Compose project (as root)
+	@[ "$$(id -u)" -eq 0 ] || { echo '$@: requires root' >&2; exit 1; }
 	@scripts/setup-docker
+	$(BUILD_DEMO)
 	@$(BIN)/demo --compose
 
 lab-down: ## Remove the Compose lab's containers, networks and volumes
@@ -48,41 +59,47 @@ lab-down: ## Remove the Compose lab's containers, networks and volumes
 
 ##@ Develop
 
-setup: ## Check the required tools and download Envoy
+envoy:
 	@scripts/setup
 
-build: setup ## Build all binaries and tests
+setup: envoy ## Check the required tools, and download Envoy and the test runner
+	@scripts/setup-nextest
+
+build: setup ## Build all binaries and tests, with Clippy's warnings
 	cargo build $(SELECT)
 
-check: build ## Run the Rust tests whose name contains TEST
-	@scripts/list-skipped scripts/run-tests $(TEST)
+build-with-tools: setup
+	@$(STEP) build scripts/with-test-tools cargo build $(SELECT)
 
-e2e: build ## Run end-to-end tests (TEST=name)
-	@scripts/setup-chaos
-	-@scripts/cluster setup
-	@scripts/list-skipped $(E2E) $(TEST) $(if $(findstring long,$(TEST)),,--skip long::)
+check: build-with-tools ## Run the quick tests, or all whose name contains TEST
+	@scripts/summarize scripts/run-tests $(if $(TEST),default $(TEST),quick)
 
-lint: ## Check formatting, Clippy and rustdoc
+e2e: build-with-tools ## Run end-to-end tests (TEST=name)
+	@scripts/summarize $(if $(findstring long,$(TEST)),$(RUN_LONG),scripts/run-tests default) $(E2E) $(TEST)
+
+lint: lint-format lint-code ## Check formatting, Clippy and rustdoc
+
+lint-format:
 	@$(STEP) fmt cargo fmt --all --check
-	@$(STEP) clippy cargo clippy $(SELECT) -- -D warnings
-	@$(STEP) doc env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked
+
+lint-code: build
+	@$(STEP) lint scripts/lint $(SELECT)
 
 fix: ## Format the code and apply Clippy's fixes
 	cargo clippy $(SELECT) --fix --allow-dirty --allow-staged
 	cargo fmt --all
 
-generate: ## Regenerate the resource reference, the JSON Schemas and the CRDs from the types
-	UPDATE_GOLDEN=1 cargo test $(SELECT) --quiet -- generated_files_are_current
+generate: setup ## Regenerate the resource reference, the JSON Schemas and the CRDs from the types
+	UPDATE_GOLDEN=1 scripts/run-tests default generated_files_are_current
 
-test: ## Run everything that CI runs
-	@scripts/list-skipped $(MAKE) --no-print-directory -j1 test-steps
+test: build-with-tools ## Run everything that CI runs
+	@$(RUN_ALL) --assume-old=build lint doctest nextest
 
-test-steps: setup lint
-	@$(STEP) build cargo build $(SELECT)
-	@$(STEP) test scripts/run-tests
-	@$(STEP) doctest cargo test --workspace --doc --locked --quiet
-	@$(STEP) simulate $(BIN)/simulate --seeds 30
-	@$(STEP) chaos $(BIN)/higuma-chaos suite smoke
+doctest: build
+	@$(STEP) doctest cargo test --workspace --doc --locked --quiet --no-fail-fast
+
+nextest: build
+	@$(STEP) test scripts/run-tests default
 
 clean: ## Remove build output and downloaded tools
 	cargo clean
@@ -95,18 +112,18 @@ LONG := lint-workflows simulate e2e-long kubernetes recipes chaos-all mutants ro
 
 test-long: ## Run the nightly suites (ONLY="chaos-all mutants" selects some)
 	$(if $(filter-out $(LONG),$(ONLY)),$(error unknown suite in ONLY; choose from: $(LONG)))
-	@scripts/list-skipped $(MAKE) --no-print-directory -j1 --keep-going $(or $(ONLY),$(LONG))
+	@$(RUN_ALL) $(or $(ONLY),$(LONG))
 
 e2e-long: build ## Run the slow end-to-end tests, including the Compose lab
 	-@scripts/setup-docker
-	@PATH=$$(scripts/unpack $(POSTGRES)) $(STEP) $@ $(E2E) --test-threads 1 long:: --skip upgrade:: --skip kubernetes::
+	@PATH=$$(scripts/unpack $(POSTGRES)) $(STEP) $@ $(RUN_LONG) $(E2E) -- long:: --skip upgrade:: --skip kubernetes::
 
 kubernetes: build ## Inject failures into a mesh on Kubernetes
 	-@scripts/cluster setup
-	@$(STEP) $@ $(E2E) --test-threads 1 kubernetes::long::
+	@$(STEP) $@ $(RUN_LONG) $(E2E) -- kubernetes::long::
 
 rolling-upgrade: build ## Upgrade a mesh under load from an earlier commit (OLD=commit)
-	@old=$$(scripts/build-commit $(OLD)) && HIGUMA_OLD=$$old $(STEP) $@ $(E2E) --test-threads 1 upgrade::
+	@old=$$(scripts/build-commit $(OLD)) && HIGUMA_OLD=$$old $(STEP) $@ $(RUN_LONG) $(E2E) -- upgrade::
 
 recipes: build ## Run the commands in docs/operations on systemd machines
 	@$(STEP) $@ deploy/systemd/tests/recipes
@@ -131,7 +148,7 @@ mutants: chaos-tools ## Check that the simulation and the chaos tests catch deli
 	@$(STEP) simulation-mutants $(BIN)/simulate --mutants
 	@$(STEP) chaos-mutants $(BIN)/higuma-chaos mutants
 
-TORTURE = PROPTEST_RNG_SEED=$(SEED) HIGUMA_SEED=$(SEED) cargo test $(SELECT) --quiet --
+TORTURE = PROPTEST_RNG_SEED=$(SEED) HIGUMA_SEED=$(SEED) scripts/run-tests long
 
 torture: SEED := $(shell shuf -i 1-999999 -n 1)
 torture: chaos-tools ## Run the crash and power-loss tests for about an hour (SEED)
@@ -141,7 +158,7 @@ torture: chaos-tools ## Run the crash and power-loss tests for about an hour (SE
 	HIGUMA_POWER_CUTS=60 $(TORTURE) power_cut
 	$(BIN)/higuma-chaos suite torture --seed $(SEED)
 	HIGUMA_TORTURE=1 $(TORTURE) mesh_is_transparent_to_applications
-	MINUTES=10 $(E2E) changes::
+	MINUTES=10 $(RUN_LONG) $(E2E) changes::
 
 fuzz: ## Fuzz the network-facing parsers with nightly Rust (TARGET=dns TIME=60)
 	scripts/fuzz "$(TARGET)" $(or $(TIME),60)
@@ -152,14 +169,14 @@ PEERS_store := etcd=etcd-server
 PEERS_dns := unbound=unbound dnsperf=dnsperf
 PEERS_traffic := wrk=wrk
 
-bench-%: setup ## Run a benchmark: store, xds, kds, lab, operations, dns, traffic, transparent, kubernetes or migration (RECORD=1 ARGS=--help)
+bench-%: envoy ## Run a benchmark: store, xds, kds, lab, operations, dns, traffic, transparent, kubernetes or migration (RECORD=1 ARGS=--help)
 	@scripts/setup-chaos
 	@$(if $(filter kubernetes,$*),scripts/cluster setup)
 	cargo build --release $(PRODUCT) --package higuma-bench --bin higuma-bench
 	$(if $(filter operations,$*),cargo build --release --locked --package higuma-store --example log_append)
 	PATH=$$(scripts/unpack $(PEERS_$*)) $(TARGET_DIR)/release/higuma-bench $* $(ARGS)
 
-package: setup ## Build Debian packages in target/package
+package: envoy ## Build Debian packages in target/package
 	cargo build --release $(PRODUCT)
 	@scripts/package
 

@@ -14,7 +14,7 @@ use crate::inbox::{
 use crate::testing::{History, write};
 
 /// A generous timeout that allows for busy machines.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A fake store that also records stream events and reports.
 pub(super) struct Store {

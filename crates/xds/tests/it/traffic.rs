@@ -2,7 +2,6 @@
 //! updates drop no requests.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,11 +14,9 @@ use crate::process::{Envoy, admin};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns a new loopback address, derived from the process ID to avoid other tests.
+/// Returns a loopback address that no other test uses.
 pub(crate) fn host() -> String {
-    static NEXT: AtomicU8 = AtomicU8::new(1);
-    let (id, i) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-    format!("127.{}.{}.{i}", 16 + (id >> 8) % 200, id % 256)
+    higuma_testkit::loopback().to_string()
 }
 
 /// Spawns an application that responds to each request with `name`.
