@@ -106,7 +106,8 @@ impl BackendRef {
         let reason = "must not be set together with name";
         at.ensure(self.name.is_none() || self.labels.is_none(), "labels", reason);
         at.ensure(self.name.is_some() || self.namespace.is_none(), "namespace", "requires name");
-        let (has_port, has_section) = (self.port.is_some(), !self.section_name.is_empty());
+        let has_port = self.port.is_some();
+        let has_section = !self.section_name.is_empty();
         at.ensure(!has_port || !has_section, "sectionName", "must not be set together with port");
         let needs_port = self.kind == TargetKind::MeshMultiZoneService
             || self.labels.is_some()
