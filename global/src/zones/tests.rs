@@ -48,6 +48,11 @@ async fn store(dir: &tempfile::TempDir) -> Store {
     .await
     .unwrap();
     store.read(Consistency::Linearizable).await.unwrap();
+
+    // A new cluster raises its version in the background, which changes how writes are applied.
+    let newest = higuma_store::SupportedVersions::CURRENT.newest;
+    let is_upgraded = |state: &Arc<Snapshot>| state.cluster_version() == newest;
+    wait_for(&mut store.watch(), "the cluster version", TIMEOUT, is_upgraded).await.unwrap();
     store
 }
 
@@ -389,7 +394,9 @@ async fn ignores_replay_and_rejects_other_store() {
     global.registry.apply(batch(9, None, 5)).await.unwrap();
     let written = global.store.snapshot();
     assert_eq!(written.cursor("east").map(|cursor| cursor.version), Some(5));
-    global.registry.apply(batch(9, None, 5)).await.unwrap();
+
+    // Only an earlier position is a replay, because the parts of a large version share theirs.
+    global.registry.apply(batch(9, None, 4)).await.unwrap();
     assert_eq!(global.store.snapshot().version(), written.version(), "a replay");
 
     for (description, batch, text) in [
