@@ -36,3 +36,11 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: '{{ $labels.instance }} cannot use its new TLS files and still uses the old ones. See its log.'
+- name: higuma-cluster
+  rules:
+  - alert: HigumaMemberUnhealthy
+    expr: higuma_store_member_healthy == 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: 'Node {{ $labels.member }} cannot help to commit writes. `higuma cluster status` says why.'

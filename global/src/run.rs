@@ -10,7 +10,7 @@ use higuma_serve::mutant::uses_small_log;
 use higuma_serve::{
     Metrics, Readiness, RestListeners, Tasks, Transport, diagnostics, listen, mutant, transport,
 };
-use higuma_store::{Options, Retention, SecretsKeys, Store};
+use higuma_store::{Consistency, Options, Retention, SecretsKeys, Store};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -25,6 +25,10 @@ use crate::{kds, kubernetes, zone_cas};
 /// Graceful shutdown deadline. Leadership transfer takes up to 1.5 s and request draining up to 3
 /// s.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Interval between the linearizable reads that determine readiness.
+const READINESS_INTERVAL: Duration = Duration::from_secs(1);
+const NO_QUORUM: &str = "no leader with a quorum confirms this node's reads";
 
 const WAITING_TO_JOIN: &str = "this node has not joined a cluster; run `higuma cluster add`";
 
@@ -158,29 +162,32 @@ async fn serve_until_shutdown(
     Ok(())
 }
 
-/// Reports the node as ready while it knows a leader and can therefore serve reads and writes.
+/// Reports the node as ready while a leader with a quorum confirms its reads.
 async fn track_readiness(
     store: Store,
     ready: watch::Sender<Readiness>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let mut leader = None;
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return Ok(()),
-            current = store.leader_changed(leader) => {
-                let Ok(current) = current else {
-                    // The store task reports the error.
-                    stop.cancelled().await;
-                    return Ok(());
-                };
-                leader = current;
+    let confirm_reads = async {
+        loop {
+            match store.read(Consistency::Linearizable).await {
+                Ok(_) => {
+                    ready.send_modify(|ready| ready.done("cluster"));
+                    tokio::time::sleep(READINESS_INTERVAL).await;
+                }
+                // The read has already waited for a leader.
+                Err(_) => ready.send_modify(|ready| ready.wait("cluster", NO_QUORUM)),
             }
         }
-        ready.send_modify(|ready| match leader {
-            Some(_) => ready.done("cluster"),
-            None => ready.wait("cluster", "no leader is known"),
-        });
-        tracing::info!(leader, "leader changed");
-    }
+    };
+    let log_leaders = async {
+        let mut leader = None;
+        // If Raft stops, the store task reports the error.
+        while let Ok(current) = store.leader_changed(leader).await {
+            leader = current;
+            tracing::info!(leader, "leader changed");
+        }
+    };
+    stop.run_until_cancelled(async { tokio::join!(confirm_reads, log_leaders) }).await;
+    Ok(())
 }

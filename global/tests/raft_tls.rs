@@ -28,13 +28,6 @@ const DAY: Duration = Duration::from_hours(24);
 /// Allows for elections on a busy machine and for file polling every few seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Slow timers that avoid spurious elections on a busy machine.
-const TIMERS: Timers = Timers {
-    heartbeat: Duration::from_millis(200),
-    election_min: Duration::from_secs(2),
-    election_max: Duration::from_secs(3),
-};
-
 fn name() -> ClusterName {
     "prod".parse().unwrap()
 }
@@ -145,7 +138,7 @@ impl TestCluster {
             members: self.members.clone(),
             listener: Some(listener.unwrap().unwrap()),
             tls: Some(members_tls(&self.transports[&id], cluster_name.map(MemberNames::Nodes))),
-            timers: TIMERS,
+            timers: Timers::default(),
             secrets_keys: SecretsKeys::default(),
             mutant: None,
         })

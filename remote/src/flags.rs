@@ -177,9 +177,9 @@ Examples:
     --tls-ca ca.pem --tls-cert solo.pem --tls-key solo.key";
 
 impl RunArgs {
-    /// Returns the Raft timers. A failover takes up to twice the maximum election timeout.
+    /// Returns the Raft timers. A failover takes up to three times the maximum election timeout.
     pub(crate) fn timers(&self) -> anyhow::Result<Timers> {
-        let (timers, max) = (self.timers.timers()?, PARTITIONED_AFTER / 2);
+        let (timers, max) = (self.timers.timers()?, PARTITIONED_AFTER / 3);
         anyhow::ensure!(
             timers.election_max <= max,
             "--election-max-ms is at most {} in a zone, or replicas would disconnect their proxies \
@@ -298,7 +298,7 @@ mod tests {
         assert_eq!(timers(""), Ok(Timers::default()));
         let slow = timers("--heartbeat-ms=500 --election-min-ms=1000 --election-max-ms=1500");
         assert_eq!(slow.unwrap().heartbeat.as_millis(), 500);
-        assert!(timers("--heartbeat-ms=151").unwrap_err().contains("got 151, 300 and 600"));
+        assert!(timers("--heartbeat-ms=351").unwrap_err().contains("got 351, 700 and 1000"));
         assert!(timers("--election-max-ms=1501").unwrap_err().contains("at most 1500"));
     }
 

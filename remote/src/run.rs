@@ -57,13 +57,6 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 const PING_INTERVAL: Duration = Duration::from_secs(60);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Short timers, so that a single-member store elects itself quickly.
-const SINGLE_NODE_TIMERS: Timers = Timers {
-    heartbeat: Duration::from_millis(50),
-    election_min: Duration::from_millis(100),
-    election_max: Duration::from_millis(200),
-};
-
 const DIAGNOSTICS_FLAGS: &str = "--diagnostics-port or --diagnostics-bind";
 
 /// Runs the zone control plane until a signal or a failure.
@@ -231,12 +224,9 @@ pub(crate) fn options(
     mutant: Option<higuma_store::Mutant>,
 ) -> Options {
     let (dir, node) = (args.data_dir.clone(), args.replicas.node());
-    let (members, timers) = match raft {
-        Some(_) => (members, timers),
-        None => (
-            BTreeMap::from([(node, args.proxy_address().to_string())]),
-            if timers == Timers::default() { SINGLE_NODE_TIMERS } else { timers },
-        ),
+    let members = match raft {
+        Some(_) => members,
+        None => BTreeMap::from([(node, args.proxy_address().to_string())]),
     };
     let (listener, tls) = raft.unzip();
     Options { data_dir: dir, node, members, listener, tls, timers, secrets_keys, mutant }
@@ -274,6 +264,7 @@ fn spawn_peer_tasks(
     tasks: &mut Tasks,
 ) -> Option<impl Fn(&[u8]) -> prost::bytes::Bytes + Send + Sync + use<>> {
     let quorum = zone.replicas.as_ref()?.quorum();
+    ready.send_modify(|ready| ready.wait("quorum", "contacting the other replicas"));
     tasks.spawn("quorum", degraded::report(zone.clone(), quorum, ready.clone()));
     let task_zone = zone.clone();
     tasks.spawn("replicas", async move {

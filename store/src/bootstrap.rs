@@ -21,8 +21,8 @@ use crate::raft::types::NodeId;
 /// Delay between rounds of requests to peers that have not responded yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Timeout for a bootstrap RPC. The peer syncs at most one small file.
-const RPC_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for a bootstrap RPC: the handshakes, a round trip, and the peer's syncs of one small file.
+const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Number of rounds between log lines that list the missing peers.
 const ROUNDS_PER_LOG_LINE: u32 = 25;

@@ -1,9 +1,11 @@
 //! Cluster status, as reported by the members.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use higuma_model::{ClusterId, SecretsKeyId};
 
+use crate::latency::micros;
 use crate::options::NodeId;
 use crate::proto;
 use crate::upgrade::SupportedVersions;
@@ -17,6 +19,74 @@ pub struct Cluster {
     pub leader: Option<NodeId>,
     pub term: u64,
     pub members: Vec<Member>,
+    /// The leader's view. It is empty if there is no leader or the leader does not respond.
+    pub health: ClusterHealth,
+}
+
+/// The health of the cluster, as the leader sees it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClusterHealth {
+    pub members: BTreeMap<NodeId, MemberHealth>,
+    /// How many more voters can fail without stopping writes, or `None` if writes fail now.
+    pub failure_tolerance: Option<u32>,
+}
+
+/// The health of one member, as the leader sees it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MemberHealth {
+    /// The recent round trip of heartbeats. `None` for the leader and for an unreachable member.
+    pub round_trip: Option<Duration>,
+    /// The duration of the latest log sync, or of the current one if that is already longer.
+    pub sync_time: Option<Duration>,
+    /// The reason why the member cannot help to commit a write.
+    pub problem: Option<String>,
+    /// The members that respond to the leader, but not to this member.
+    pub unreachable_peers: Vec<NodeId>,
+}
+
+impl ClusterHealth {
+    /// Estimates the health from the members that respond, for a leader whose release reports none.
+    pub(crate) fn from_reachability(members: &[Member]) -> Self {
+        let mut voters = 0;
+        let mut reachable: u32 = 0;
+        for member in members.iter().filter(|member| member.is_voter) {
+            voters += 1;
+            reachable += u32::from(member.state.is_ok());
+        }
+        Self { members: BTreeMap::new(), failure_tolerance: reachable.checked_sub(voters / 2 + 1) }
+    }
+}
+
+impl From<ClusterHealth> for proto::ClusterHealth {
+    fn from(health: ClusterHealth) -> Self {
+        let mut members = Vec::new();
+        for (id, member) in health.members {
+            members.push(proto::cluster_health::Member {
+                id,
+                round_trip_micros: member.round_trip.map(micros),
+                sync_micros: member.sync_time.map(micros),
+                problem: member.problem,
+                unreachable_peers: member.unreachable_peers,
+            });
+        }
+        Self { members, failure_tolerance: health.failure_tolerance }
+    }
+}
+
+impl From<proto::ClusterHealth> for ClusterHealth {
+    fn from(wire: proto::ClusterHealth) -> Self {
+        let mut members = BTreeMap::new();
+        for member in wire.members {
+            let health = MemberHealth {
+                round_trip: member.round_trip_micros.map(Duration::from_micros),
+                sync_time: member.sync_micros.map(Duration::from_micros),
+                problem: member.problem,
+                unreachable_peers: member.unreachable_peers,
+            };
+            members.insert(member.id, health);
+        }
+        Self { members, failure_tolerance: wire.failure_tolerance }
+    }
 }
 
 /// A cluster member and the result of querying its state.
@@ -179,7 +249,14 @@ mod tests {
                 vec![Divergence { version: 7, members: vec![1, 2, 3] }],
             ),
         ] {
-            let cluster = Cluster { id: ClusterId(1), node: 1, leader: None, term: 1, members };
+            let cluster = Cluster {
+                id: ClusterId(1),
+                node: 1,
+                leader: None,
+                term: 1,
+                members,
+                health: ClusterHealth::default(),
+            };
             assert_eq!(cluster.divergences(), expected, "{cluster:?}");
         }
     }

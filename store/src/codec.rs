@@ -271,7 +271,7 @@ impl From<proto::Owner> for Owner {
 
 impl From<&Check> for proto::Check {
     fn from(check: &Check) -> Self {
-        use proto::check::{Empty, Kind as Wire, Unchanged};
+        use proto::check::{CreatedAt, Empty, Kind as Wire, ListUnchanged, Unchanged};
         let kind = match check {
             Check::Unchanged { key, modified_at } => {
                 Wire::Unchanged(Unchanged { key: Some(key.into()), modified_at: *modified_at })
@@ -282,6 +282,17 @@ impl From<&Check> for proto::Check {
                 Wire::Empty(Empty { kind: kind.name().to_owned(), mesh: mesh.to_string() })
             }
             Check::Epoch(epoch) => Wire::Epoch(*epoch),
+            Check::CreatedAt { key, created } => {
+                Wire::CreatedAt(CreatedAt { key: Some(key.into()), created: created.0 })
+            }
+            Check::ListUnchanged { kind, mesh, count, version } => {
+                Wire::ListUnchanged(ListUnchanged {
+                    kind: kind.name().to_owned(),
+                    mesh: mesh.to_string(),
+                    count: *count,
+                    version: *version,
+                })
+            }
         };
         Self { kind: Some(kind) }
     }
@@ -303,6 +314,15 @@ impl TryFrom<proto::Check> for Check {
                 Self::Empty { kind: parse_kind(&empty.kind)?, mesh: empty.mesh.into() }
             }
             Wire::Epoch(epoch) => Self::Epoch(epoch),
+            Wire::CreatedAt(check) => {
+                Self::CreatedAt { key: required_key(check.key)?, created: Timestamp(check.created) }
+            }
+            Wire::ListUnchanged(list) => Self::ListUnchanged {
+                kind: parse_kind(&list.kind)?,
+                mesh: list.mesh.into(),
+                count: list.count,
+                version: list.version,
+            },
         })
     }
 }

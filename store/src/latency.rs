@@ -27,7 +27,7 @@ pub struct LatencyCounts {
 
 impl LatencyHistogram {
     pub(crate) fn observe(&self, elapsed: Duration) {
-        let us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+        let us = micros(elapsed);
         self.total_us.fetch_add(us, Relaxed);
         let bucket = BOUNDS_US.partition_point(|bound| *bound < us);
         self.buckets[bucket].fetch_add(1, Relaxed);
@@ -45,4 +45,9 @@ impl LatencyCounts {
     pub(crate) fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
+}
+
+/// Converts a duration to whole microseconds.
+pub(crate) fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

@@ -27,7 +27,9 @@ mod store;
 mod upgrade;
 
 pub use bootstrap::BootstrapError;
-pub use cluster::{Cluster, Divergence, Member, MemberState, MemberStateError};
+pub use cluster::{
+    Cluster, ClusterHealth, Divergence, Member, MemberHealth, MemberState, MemberStateError,
+};
 pub use codec::EntryTooLarge;
 pub use history::{
     Change, Edit, Filter, History, HistoryError, Page, WatchEvent, Watcher, has_history,
@@ -48,9 +50,7 @@ pub use snapshot::{
     Backup, BackupError, BackupMetadata, BackupVerifier, Counts as SnapshotCounts, SnapshotError,
     write_backup,
 };
-pub use store::{
-    AdminError, Consistency, KeyRotation, ReadError, Stopped, Store, WRITE_TIMEOUT, WriteError,
-};
+pub use store::{AdminError, Consistency, KeyRotation, ReadError, Stopped, Store, WriteError};
 pub use upgrade::{SupportedVersions, UnsupportedVersion};
 
 #[cfg(feature = "simulation")]

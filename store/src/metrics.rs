@@ -7,6 +7,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
+use crate::cluster::{ClusterHealth, MemberHealth};
 use crate::latency::{BOUNDS_US, LatencyCounts};
 use crate::snapshot::Counts as SnapshotCounts;
 use crate::store::Store;
@@ -67,6 +68,9 @@ impl Collector for StoreCollector {
             counter.encode(encoder)?;
         }
         encode_snapshots(&mut encoder, &snapshots, state.disk_free)?;
+        if let Some(health) = self.0.health() {
+            encode_health(&mut encoder, &health)?;
+        }
         let writes = self.0.write_latencies();
         for (name, help, counts) in [
             ("log_sync", "Log sync latency", counts.syncs),
@@ -76,6 +80,40 @@ impl Collector for StoreCollector {
         }
         Ok(())
     }
+}
+
+/// Encodes the leader's view of the members.
+fn encode_health(encoder: &mut DescriptorEncoder<'_>, health: &ClusterHealth) -> std::fmt::Result {
+    let tolerance = ConstGauge::new(health.failure_tolerance.map_or(-1, i64::from));
+    let name = "higuma_store_failure_tolerance";
+    let help = "Number of voters that can fail without stopping writes; -1 if writes fail now";
+    tolerance.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
+
+    let mut encode_members = |name: &str, help: &str, value: fn(&MemberHealth) -> Option<f64>| {
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for (id, member) in &health.members {
+            if let Some(value) = value(member) {
+                let labels = [("member", *id)];
+                ConstGauge::new(value).encode(family.encode_family(&labels)?)?;
+            }
+        }
+        Ok(())
+    };
+    encode_members(
+        "higuma_store_member_healthy",
+        "Whether the member can help to commit a write",
+        |member| Some(f64::from(member.problem.is_none())),
+    )?;
+    encode_members(
+        "higuma_store_member_round_trip_seconds",
+        "Recent round trip of the leader's heartbeats",
+        |member| Some(member.round_trip?.as_secs_f64()),
+    )?;
+    encode_members(
+        "higuma_store_member_sync_seconds",
+        "Duration of the member's latest log sync",
+        |member| Some(member.sync_time?.as_secs_f64()),
+    )
 }
 
 fn encode_snapshots(

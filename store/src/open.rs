@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 
+use futures::future::BoxFuture;
 use higuma_model::{ClusterId, Snapshot};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -19,13 +20,15 @@ use crate::log::{self, RepairMode};
 use crate::options::{Mutant, NodeId, Options, Timers};
 use crate::raft::config::config;
 use crate::raft::disk_monitor::{DiskMonitor, DiskStatus};
+use crate::raft::election::Elections;
 use crate::raft::endpoint;
 use crate::raft::history_source::HistorySource;
+use crate::raft::link::Links;
 use crate::raft::log_storage::{LogStorage, OpenLogError};
 use crate::raft::log_writer::LogWriter;
 use crate::raft::membership::MembershipWatcher;
 use crate::raft::network::{Network, Transport, TransportTls};
-use crate::raft::node::{Raft, RaftNode};
+use crate::raft::node::{NodeParts, Raft, RaftNode};
 use crate::raft::retention::{LogCompactor, Retention, Watermarks};
 use crate::raft::service::Service;
 use crate::raft::state_machine::{AppliedState, SnapshotFiles, StateMachine};
@@ -78,13 +81,15 @@ impl Store {
     }
 
     /// Opens the store with a custom range of supported cluster versions.
-    pub(crate) async fn open_with_versions(
+    ///
+    /// An `async fn` is compiled in each crate that awaits it. Boxing compiles Raft only here.
+    pub(crate) fn open_with_versions(
         options: Options,
         retention: Retention,
         supported_versions: SupportedVersions,
-    ) -> Result<Self, OpenError> {
-        let open = |thread| Self::open_on(thread, options, retention, supported_versions);
-        run_on_raft_thread(open).await.map_err(OpenError::Thread)?
+    ) -> BoxFuture<'static, Result<Self, OpenError>> {
+        let open = move |thread| Self::open_on(thread, options, retention, supported_versions);
+        Box::pin(async move { run_on_raft_thread(open).await.map_err(OpenError::Thread)? })
     }
 
     async fn open_on(
@@ -172,6 +177,7 @@ impl Store {
         let backfiller = Backfiller { store: Arc::downgrade(&inner), stop: inner.stop.clone() };
         inner.spawn(backfiller.run());
         inner.spawn(upgrade::run(inner.raft_node.clone(), inner.stop.clone()));
+        inner.spawn(RaftNode::run_timers(inner.raft_node.clone(), inner.stop.clone()));
         Self { inner }
     }
 }
@@ -247,14 +253,18 @@ impl StartingNode {
                 Mutant::active(self.mutant) == Some(Mutant::SkipEntries) && node == 1,
             );
         let log_handles = (log.reader(), counters.clone());
-        let raft = self.start_raft(log, machine).await?;
+        let log_reader = log.reader();
+        let links = Arc::new(Links::new(self.links.clone(), self.cluster));
+        let raft = self.start_raft(log, machine, links.clone()).await?;
         let progress = (watermarks, applied.clone());
         let compactor =
             LogCompactor::new(raft.clone(), files.clone(), log_handles, self.retention, progress);
         tasks.spawn(compactor.run(stop.clone()));
-        let (membership_watcher, membership) =
-            MembershipWatcher::new(self.links.clone(), self.cluster)?;
+        let (membership_watcher, membership) = MembershipWatcher::new(links, self.timers)?;
         tasks.spawn(membership_watcher.run(raft.clone(), stop.clone()));
+        let elections =
+            Elections::new(raft.clone(), membership.clone(), counters.clone(), self.timers);
+        let elections = Arc::new(elections);
         let (status_tx, status_rx) = watch::channel(disk_status);
         let monitor = DiskMonitor {
             node,
@@ -264,17 +274,29 @@ impl StartingNode {
             membership: membership.clone(),
             fatal: fatal.clone(),
             pending_change: None,
-            last_probed: 0,
+            elections: elections.clone(),
             min_free_bytes: self.retention.min_free_bytes,
             status: status_tx,
         };
         tasks.spawn(monitor.run(stop.clone()));
-        let raft = (raft, fatal, self.timers.election_max * 2);
-        let cluster = (self.cluster, self.supported_versions);
-        let found = (files, history.clone(), membership, self.links.clone());
-        let mut member =
-            RaftNode::new(raft, cluster, (applied, status_rx), found, (&stop, &mut tasks));
-        member.mutant = self.mutant;
+        let parts = NodeParts {
+            raft,
+            cluster: self.cluster,
+            timers: self.timers,
+            supported_versions: self.supported_versions,
+            mutant: self.mutant,
+            fatal,
+            applied,
+            disk_status: status_rx,
+            log: log_reader,
+            log_counters: counters.clone(),
+            files,
+            history: history.clone(),
+            membership,
+            elections,
+            transport: self.links.clone(),
+        };
+        let member = RaftNode::new(parts, &stop, &mut tasks);
         self.initialize_if_founder(&member, &stop).await?;
         // Cannot fail: `open` created this cell and nothing else sets it.
         let _ = raft_node.set(member);
@@ -291,13 +313,19 @@ impl StartingNode {
             writer: Mutex::new(Some(writer)),
             history,
             history_writer: Mutex::new(Some(history_writer)),
+            last_write_probe: tokio::sync::Mutex::default(),
             _thread: self.thread,
         }))
     }
 
-    async fn start_raft(&self, log: LogStorage, machine: StateMachine) -> Result<Raft, OpenError> {
+    async fn start_raft(
+        &self,
+        log: LogStorage,
+        machine: StateMachine,
+        links: Arc<Links>,
+    ) -> Result<Raft, OpenError> {
         let config = Arc::new(config(&self.timers)?);
-        let network = Network { transport: self.links.clone(), cluster: self.cluster };
+        let network = Network { links, log: log.reader() };
         let raft = Raft::new(self.links.node, config, network, log, machine).await;
         raft.map_err(|error| OpenError::Raft(error.to_string()))
     }

@@ -134,22 +134,48 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// Raft timers. Failover takes `election_max` plus a random duration between `election_min` and
-/// `election_max`.
+/// Raft timers. They determine how soon a failure is detected, and do not limit the round trip
+/// between members or the duration of a sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timers {
+    /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
+    /// The lower bound of the random time without a heartbeat after which a follower campaigns.
     pub election_min: Duration,
+    /// The upper bound of that time. Above one second, it scales all other timeouts.
     pub election_max: Duration,
 }
 
 impl Default for Timers {
-    /// Tolerates an occasional 100 ms fsync, since votes are synced to disk.
+    /// Outlasts a TCP retransmission at a round trip of 300 ms.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(100),
-            election_min: Duration::from_millis(300),
-            election_max: Duration::from_millis(600),
+            election_min: Duration::from_millis(700),
+            election_max: Duration::from_millis(1000),
         }
+    }
+}
+
+impl Timers {
+    /// Returns the time allowed for a request that involves a peer's disk, 5 s by default. After it,
+    /// the outcome of a write is reported as unknown.
+    pub fn request_timeout(&self) -> Duration {
+        self.scale() * 5
+    }
+
+    /// Returns the time that a request waits for a leader, which covers a failover on a WAN.
+    pub(crate) fn leader_timeout(&self) -> Duration {
+        self.scale() * 3
+    }
+
+    /// Returns the time allowed for a request that a peer answers from memory, including handshakes.
+    pub(crate) fn status_timeout(&self) -> Duration {
+        self.scale() * 2
+    }
+
+    /// Shorter elections do not make the network or the disks faster, so there is a lower bound.
+    fn scale(&self) -> Duration {
+        self.election_max.max(Duration::from_secs(1))
     }
 }

@@ -19,32 +19,25 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::{Cluster, Member, MemberState, MemberStateError};
+use crate::cluster::{Cluster, ClusterHealth, Member, MemberState, MemberStateError};
 use crate::history::{History, HistoryWriter};
 use crate::latency::{LatencyCounts, LatencyHistogram};
-use crate::options::NodeId;
+use crate::options::{NodeId, Timers};
 use crate::raft::log_counters::{LogCounters, LogCounts};
 use crate::raft::log_writer::LogWriter;
 use crate::raft::node::{ProposalResult, RaftNode};
 use crate::raft::thread::RaftThread;
 use crate::snapshot::Counts as SnapshotCounts;
-use crate::{codec, host, upgrade};
+use crate::{codec, host, proto, upgrade};
 
 pub use encryption::KeyRotation;
 pub use error::{AdminError, ReadError, Stopped, WriteError};
 
-/// Time for which a write is retried before its outcome is reported as unknown. More than twice an
-/// election with the default timers (at most 1.2 s).
-pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Time that a write or linearizable read waits for a leader.
-const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
-
 /// Time for peers to close their connections during shutdown. A paused peer never does.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Allowance for the network round trip, on top of a peer's own timeout.
-const ROUND_TRIP_MARGIN: Duration = Duration::from_millis(500);
+/// Time for which a write probe collects callers. It bounds the log growth that health checks cause.
+const WRITE_PROBE_DELAY: Duration = Duration::from_millis(100);
 
 /// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,8 +72,29 @@ pub(crate) struct Inner {
     pub(crate) writer: Mutex<Option<LogWriter>>,
     pub(crate) history: History,
     pub(crate) history_writer: Mutex<Option<HistoryWriter>>,
+    pub(crate) last_write_probe: tokio::sync::Mutex<Option<WriteProbe>>,
     /// The thread that runs this member's tasks.
     pub(crate) _thread: RaftThread,
+}
+
+/// A completed call of [`Store::probe_write`].
+pub(crate) struct WriteProbe {
+    started: Instant,
+    finished: Instant,
+    result: Result<(), Arc<WriteError>>,
+}
+
+/// The progress of one write across its attempts.
+struct WriteAttempts {
+    started: Instant,
+    /// Set once an attempt may have been applied.
+    unknown: Option<String>,
+}
+
+impl WriteAttempts {
+    fn start() -> Self {
+        Self { started: Instant::now(), unknown: None }
+    }
 }
 
 impl Inner {
@@ -107,6 +121,17 @@ impl Store {
     /// Returns this node's current state.
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.inner.snapshots.borrow().clone()
+    }
+
+    /// Returns this node's state after its last applied entry. Unlike [`snapshot`](Self::snapshot),
+    /// it includes the results of requests that changed no resource.
+    pub fn applied_state(&self) -> Arc<Snapshot> {
+        self.raft_node().applied.borrow().snapshot.clone()
+    }
+
+    /// Returns the health of the cluster, or `None` if this node is not the leader.
+    pub fn health(&self) -> Option<ClusterHealth> {
+        self.raft_node().health()
     }
 
     /// Returns the leader known to this node.
@@ -177,40 +202,89 @@ impl Store {
         let required = upgrade::required_version(transaction, &self.snapshot());
         self.require_cluster_version(required).await?;
         let mut encoded = self.encode_write(transaction, origin).await?;
-        let started = Instant::now();
-        let mut unknown = None;
+        let mut attempts = WriteAttempts::start();
         loop {
-            let remaining = WRITE_TIMEOUT.saturating_sub(started.elapsed());
-            match self.propose(encoded.command.clone(), remaining).await {
+            let outcome = self.commit(&encoded.command, &mut attempts).await?;
+            if self.used_stale_key(&encoded, &outcome) {
+                // Retry the same request with the new secrets key.
+                encoded = self.encode_write(transaction, origin).await?;
+                continue;
+            }
+
+            let version = write_result(outcome, attempts.unknown)?;
+            self.inner.write_latencies.observe(attempts.started.elapsed());
+            return Ok(version);
+        }
+    }
+
+    /// Commits an entry that changes nothing, along the path that every write takes. Concurrent
+    /// callers share one entry.
+    ///
+    /// # Errors
+    /// Fails if a write through this node fails now.
+    pub async fn probe_write(&self) -> Result<(), Arc<WriteError>> {
+        let called = Instant::now();
+        let mut last = self.inner.last_write_probe.lock().await;
+        if let Some(probe) = &*last {
+            let valid_until = if probe.result.is_ok() { probe.started } else { probe.finished };
+            if called < valid_until {
+                return probe.result.clone();
+            }
+        }
+        tokio::time::sleep(WRITE_PROBE_DELAY).await;
+
+        let mut attempts = WriteAttempts::start();
+        let command = codec::encode_compact(0).map_err(WriteError::from)?;
+        let result = self.commit(&command, &mut attempts).await.map(drop).map_err(Arc::new);
+        *last = Some(WriteProbe {
+            started: attempts.started,
+            finished: Instant::now(),
+            result: result.clone(),
+        });
+        result
+    }
+
+    /// Proposes a command until it is applied on this node. The command must be idempotent, as a
+    /// transaction is through its request ID.
+    async fn commit(
+        &self,
+        command: &Bytes,
+        attempts: &mut WriteAttempts,
+    ) -> Result<Outcome, WriteError> {
+        let timers = self.timers();
+        let started = attempts.started;
+        let remaining = |timeout: Duration| timeout.saturating_sub(started.elapsed());
+        loop {
+            match self.propose(command.clone(), remaining(timers.request_timeout())).await {
                 ProposalResult::Applied { index, outcome } => {
-                    self.raft_node().wait_applied(index, remaining).await;
-                    if self.used_stale_key(&encoded, &outcome) {
-                        // Retry the same request with the new secrets key.
-                        encoded = self.encode_write(transaction, origin).await?;
-                        continue;
+                    let timeout = remaining(timers.request_timeout());
+                    let is_applied = self.raft_node().wait_applied(index, timeout).await;
+                    if is_applied || matches!(outcome, Outcome::Rejected(_)) {
+                        return Ok(outcome);
                     }
-                    let result = write_result(outcome, unknown);
-                    if result.is_ok() {
-                        self.inner.write_latencies.observe(started.elapsed());
-                    }
-                    return result;
+                    // Callers build their response from the local state.
+                    return Err(WriteError::Unknown(format!(
+                        "entry {index} is committed, but this node is still catching up"
+                    )));
                 }
-                // Retry with the same ID. If the write was applied, the original result is
-                // returned.
-                ProposalResult::Unknown(reason) => unknown = Some(reason),
-                ProposalResult::Busy(reason) if unknown.is_none() => {
+                ProposalResult::Unknown(reason) => attempts.unknown = Some(reason),
+                ProposalResult::Busy(reason) if attempts.unknown.is_none() => {
                     return Err(WriteError::Busy(reason));
                 }
                 ProposalResult::Busy(_) | ProposalResult::NotLeader(_) => {}
             }
-            let timeout = if unknown.is_some() { WRITE_TIMEOUT } else { LEADER_TIMEOUT };
-            if started.elapsed() >= timeout {
-                return Err(match unknown {
+
+            let timeout = match attempts.unknown {
+                Some(_) => timers.request_timeout(),
+                None => timers.leader_timeout(),
+            };
+            self.wait_before_retry(remaining(timeout)).await;
+            if remaining(timeout).is_zero() {
+                return Err(match attempts.unknown.take() {
                     Some(reason) => WriteError::Unknown(reason),
-                    None => WriteError::NoLeader(self.describe_unreachable().await),
+                    None => WriteError::NoLeader(self.describe_unreachable()),
                 });
             }
-            self.wait_before_retry(timeout.saturating_sub(started.elapsed())).await;
         }
     }
 
@@ -222,7 +296,7 @@ impl Store {
     /// Compacts the history up to `version` on every node.
     pub(crate) async fn compact(&self, version: u64) -> Result<(), String> {
         let command = codec::encode_compact(version).map_err(|error| error.to_string())?;
-        match self.propose(command, WRITE_TIMEOUT).await {
+        match self.propose(command, self.timers().request_timeout()).await {
             ProposalResult::Applied { .. } => Ok(()),
             ProposalResult::NotLeader(_) => Err("this node is no longer the leader".to_owned()),
             ProposalResult::Busy(reason) | ProposalResult::Unknown(reason) => Err(reason),
@@ -241,10 +315,14 @@ impl Store {
 
     /// Queries every member's status and combines it with this node's view of the leader.
     pub async fn cluster(&self) -> Cluster {
-        let local = self.raft_node().status();
-        let (leader, term) = (Some(local.leader).filter(|leader| *leader != 0), local.term);
         let mut states = self.raft_node().membership.peer_statuses().await;
+        let local = self.raft_node().status();
+        let leader = Some(local.leader).filter(|leader| *leader != 0);
+        let term = local.term;
         states.insert(self.inner.node, Ok(local));
+
+        let leader_status = leader.and_then(|leader| states.get(&leader)?.as_ref().ok());
+        let leader_status = leader_status.filter(|status| status.leader == status.node).cloned();
         let members = self.raft_node().membership.members();
         let members = members.iter().map(|(id, member)| Member {
             id: *id,
@@ -256,13 +334,14 @@ impl Store {
                 None => Err(MemberStateError::JustAdded),
             },
         });
-        Cluster {
-            id: self.cluster_id(),
-            node: self.inner.node,
-            leader,
-            term,
-            members: members.collect(),
-        }
+        let members: Vec<Member> = members.collect();
+
+        let health = match leader_status {
+            Some(proto::StatusReply { health: Some(health), .. }) => health.into(),
+            Some(_) => ClusterHealth::from_reachability(&members),
+            None => ClusterHealth::default(),
+        };
+        Cluster { id: self.cluster_id(), node: self.inner.node, leader, term, members, health }
     }
 
     /// Returns the members' Raft addresses, as known to this node.
@@ -307,7 +386,7 @@ impl Store {
     /// older. The caller must apply a timeout.
     pub async fn call_peer(&self, peer: NodeId, query: Bytes) -> Option<Bytes> {
         let mut client = self.raft_node().membership.client(peer)?;
-        Some(client.call(crate::proto::AskRequest { query }).await.ok()?.into_inner().response)
+        Some(client.call(proto::AskRequest { query }).await.ok()?.into_inner().response)
     }
 
     /// Transfers leadership if this node is the leader, then stops the store.
@@ -343,6 +422,10 @@ impl Store {
         }
     }
 
+    fn timers(&self) -> Timers {
+        self.raft_node().timers
+    }
+
     fn raft_node(&self) -> &RaftNode {
         self.inner.raft_node.get().expect("invariant: Raft starts before the store is returned")
     }
@@ -350,26 +433,34 @@ impl Store {
     async fn read_at_least(&self, version: u64) -> Result<Arc<Snapshot>, ReadError> {
         let mut snapshots = self.watch();
         let reached = snapshots.wait_for(|snapshot| snapshot.version() >= version);
-        if let Ok(Ok(snapshot)) = tokio::time::timeout(WRITE_TIMEOUT, reached).await {
+        if let Ok(Ok(snapshot)) =
+            tokio::time::timeout(self.timers().request_timeout(), reached).await
+        {
             return Ok(snapshot.clone());
         }
         Err(ReadError::Behind { current: self.snapshot().version(), requested: version })
     }
 
     /// Describes the unreachable members for an error message.
-    async fn describe_unreachable(&self) -> String {
-        let cluster = self.cluster().await;
-        let unreachable: Vec<String> = cluster
-            .members
-            .iter()
-            .filter_map(|m| {
-                m.state.as_ref().err().map(|_| format!("node {} ({})", m.id, m.address))
-            })
-            .collect();
-        if unreachable.is_empty() {
-            return "an election is in progress".to_owned();
+    fn describe_unreachable(&self) -> String {
+        let peers = self.raft_node().membership.unreachable_peers();
+        let mut unreachable = Vec::new();
+        for (id, address) in self.members() {
+            if peers.contains_key(&id) {
+                unreachable.push(format!("node {id} ({address})"));
+            }
         }
-        format!("unreachable: {}", unreachable.join(", "))
+        if !unreachable.is_empty() {
+            return format!("unreachable: {}", unreachable.join(", "));
+        }
+
+        match self.leader() {
+            None => "an election is in progress".to_owned(),
+            Some(leader) => format!(
+                "node {leader} was elected, but the members respond too slowly (see `higuma \
+                 cluster status`)"
+            ),
+        }
     }
 }
 

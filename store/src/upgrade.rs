@@ -16,7 +16,7 @@ impl SupportedVersions {
     /// The range for this binary, which must overlap with the previous release. `oldest` may
     /// increase by one per release; once it exceeds [`ClusterVersion::FIRST`], new clusters must
     /// start there too.
-    pub const CURRENT: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(13) };
+    pub const CURRENT: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(14) };
 
     /// Decodes a member's advertised range. Releases that predate cluster versions send 0.
     pub(crate) fn from_wire(oldest: u32, newest: u32) -> Self {
@@ -98,6 +98,7 @@ pub(crate) fn required_version(transaction: &Transaction, state: &Snapshot) -> C
     };
     let for_check = |check: &Check| match check {
         Check::Epoch(_) => EPOCH_CHECKS,
+        Check::CreatedAt { .. } | Check::ListUnchanged { .. } => ClusterVersion::READ_SETS,
         _ => ClusterVersion::FIRST,
     };
     let checks = transaction.checks.iter().map(for_check);

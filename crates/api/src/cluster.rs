@@ -12,6 +12,9 @@ schemas! {
         pub epoch: String,
         /// The format version that all members support.
         pub cluster_version: u32,
+        /// How many more voters can fail without stopping writes, as the leader sees it. Null if
+        /// writes fail now.
+        pub failure_tolerance: Option<u32>,
         pub members: Vec<Member>,
         pub secrets: Secrets,
         pub diverged: Vec<Divergence>,
@@ -28,6 +31,12 @@ schemas! {
         pub state: Option<MemberState>,
         /// Why it is unreachable.
         pub error: Option<String>,
+        /// The recent round trip of the leader's heartbeats, in milliseconds.
+        pub round_trip_ms: Option<f64>,
+        /// The duration of its latest log sync, in milliseconds.
+        pub sync_ms: Option<f64>,
+        /// Why it cannot help to commit a write or to elect a leader, as the leader sees it.
+        pub problem: Option<String>,
     }
 
     #[derive(Copy, Eq)]

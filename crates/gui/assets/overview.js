@@ -32,15 +32,33 @@ function totals({ total, items }) {
     tile("Proxies online", `${online} / ${all}`, "proxies", online === all ? "neutral" : "warn"), tile("Policies", policies, "policies"));
 }
 
+function milliseconds(value) {
+  if (value === null) return "–";
+  return value < 1 ? "<1\u00a0ms" : `${Math.round(value)}\u00a0ms`;
+}
+
+function faultTolerance({ leader, failureTolerance, members }) {
+  if (leader === null || failureTolerance === null) {
+    const title = leader === null ? "No leader." : "No quorum.";
+    return h("div.notice.bad", h("strong", title), " Changes are rejected; proxies keep their configuration.");
+  }
+  const summary = `Tolerates ${count(failureTolerance, "failure")}.`;
+  if (failureTolerance === 0 && members.length > 1) {
+    return h("div.notice.warn", h("strong", summary), " Changes stop if another member fails.");
+  }
+  return h("p.muted", summary);
+}
+
 function members(cluster) {
   const cells = (member) => [
     [`Node ${member.id}`, member.id === cluster.node && muted(" (this)")],
-    [badge(member.role), member.error && h("div.muted.small", member.error)],
+    [badge(member.role), (member.error ?? member.problem) && h("div.muted.small", member.error ?? member.problem)],
     h("code", member.address), member.version ?? "–", member.lag ?? "–",
+    milliseconds(member.roundTripMs), milliseconds(member.syncMs),
   ];
   return [
-    cluster.leader === null && h("div.notice.bad", h("strong", "No leader."), " Changes are rejected; proxies keep their configuration."),
-    table(["Member", "Role", "Address", "Version", "Lag"], cluster.members, cells),
+    faultTolerance(cluster),
+    table(["Member", "Role", "Address", "Version", "Lag", "Round trip", "Sync"], cluster.members, cells),
   ];
 }
 

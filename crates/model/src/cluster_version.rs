@@ -21,6 +21,9 @@ impl ClusterVersion {
     /// The first version that imports resources from Kubernetes.
     pub const KUBERNETES: Self = Self(12);
 
+    /// The first version with the checks that allow admission against a node's local state.
+    pub const READ_SETS: Self = Self(14);
+
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)

@@ -103,6 +103,18 @@ pub enum Check {
     },
     /// The current epoch has this nonce, so the leader has not changed since the write was planned.
     Epoch(u64),
+    /// The resource exists and was created at this time, so it has not been deleted and recreated.
+    CreatedAt {
+        key: Key,
+        created: Timestamp,
+    },
+    /// The mesh has `count` resources of the kind, and none was written after `version`.
+    ListUnchanged {
+        kind: Kind,
+        mesh: Arc<str>,
+        count: u64,
+        version: u64,
+    },
 }
 
 /// A change to one or more resources.

@@ -66,7 +66,7 @@ impl From<higuma_store::AdminError> for ApiError {
         use higuma_store::AdminError;
         let status = match error {
             AdminError::Rejected(_) | AdminError::NoSecretsKey(_) => StatusCode::CONFLICT,
-            AdminError::NoLeader(_) => StatusCode::SERVICE_UNAVAILABLE,
+            AdminError::NoLeader(_) | AdminError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
             AdminError::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
         };
         Self::new(status, Action::Admin.title(), error.to_string())

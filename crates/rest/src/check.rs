@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use higuma_api::check::{Check, Checks, Finding, Status};
-use higuma_api::cluster::Cluster;
+use higuma_api::cluster::{Cluster, Member};
 use higuma_api::progress::{Notice, Propagation};
 use higuma_api::query::{Query, QueryError, Versions};
 use higuma_model::spec::ZoneInsight;
 use higuma_model::{Key, Kind, Snapshot, unmatched_references};
+use higuma_store::WriteError;
 
 use crate::api::Api;
 use crate::error::ApiError;
@@ -22,6 +23,11 @@ use crate::{cluster, expiry, progress};
 const MAX_FINDINGS: usize = 20;
 /// The lag in log entries from which a member is reported. Less is normal under load.
 const MAX_LAG: u64 = 1_000;
+/// The sum of a member's round trip and sync time, in milliseconds, from which it is reported. A
+/// write through a follower can take twice as long, and times out after five seconds.
+const SLOW_MEMBER_MS: f64 = 1_000.0;
+/// The free part of the state quota, in bytes, below which a typical resource no longer fits.
+const MIN_FREE_QUOTA: u64 = 1 << 10;
 
 fn finding(status: Status, message: String, fix: &str) -> Finding {
     Finding { status, message, fix: Some(fix.to_owned()).filter(|fix| !fix.is_empty()) }
@@ -34,12 +40,25 @@ pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
         let state = state.clone();
         move || policies(&state)
     });
-    let (cluster, (), versions, policies) =
-        tokio::join!(cluster::status(api), api.progress.refresh(), versions(api, &state), policies);
+    // The status follows the write, so that it shows the write's sync times.
+    let probe = async {
+        let write = api.store.probe_write().await;
+        (write.err(), cluster::status(api).await)
+    };
+    let ((write_error, cluster), (), versions, policies) =
+        tokio::join!(probe, api.progress.refresh(), versions(api, &state), policies);
     let propagation = progress::propagation(api);
     let checks = [
-        ("quorum", "the control plane has a leader and all of its members", quorum(&cluster)),
-        ("storage", "the members have the same state, and free disk space", storage(&cluster)),
+        (
+            "quorum",
+            "the control plane commits writes and has all of its members",
+            quorum(&cluster, write_error.as_deref()),
+        ),
+        (
+            "storage",
+            "the members have the same state, and free disk space",
+            [storage(&cluster), quota(api, &state)].concat(),
+        ),
         ("zones", "every zone is online and in sync", zones(api, &propagation)),
         (
             "ingresses",
@@ -76,7 +95,7 @@ pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
     Ok(ApiResponse::ok(state.version(), Checks { status, checks: checks.into() }))
 }
 
-fn quorum(cluster: &Cluster) -> Vec<Finding> {
+fn quorum(cluster: &Cluster, write_error: Option<&WriteError>) -> Vec<Finding> {
     let voters = || cluster.members.iter().filter(|member| member.votes);
     let (total, reachable) = (voters().count(), voters().filter(|it| it.state.is_some()).count());
     let mut findings = Vec::new();
@@ -95,30 +114,71 @@ fn quorum(cluster: &Cluster) -> Vec<Finding> {
             "an election takes about a second: check again",
         ));
     }
-    for member in &cluster.members {
-        let (id, address) = (member.id, &member.address);
-        findings.extend(match (&member.state, &member.error) {
-            (None, error) => {
-                let message = format!(
-                    "node {id} ({address}) is unreachable: {}",
-                    error.as_deref().unwrap_or_default()
-                );
-                Some(finding(
-                    Status::Fail,
-                    message,
-                    "start it, or replace it with `higuma cluster replace`",
-                ))
-            }
-            (Some(state), _) => (state.lag > MAX_LAG).then(|| {
-                finding(
-                    Status::Warning,
-                    format!("node {id} is {} log entries behind", state.lag),
-                    "check its disk and network",
-                )
-            }),
-        });
+
+    if let Some(error) = write_error {
+        let message = format!("a test write through node {} failed: {error}", cluster.node);
+        findings.push(finding(Status::Fail, message, "run `higuma cluster status` for details"));
     }
+    if let Some(tolerance) = cluster.failure_tolerance {
+        let message = match tolerance {
+            1 => "the cluster tolerates 1 failure".to_owned(),
+            _ => format!("the cluster tolerates {tolerance} failures"),
+        };
+        findings.push(finding(Status::Pass, message, ""));
+    }
+    findings.extend(cluster.members.iter().filter_map(member_health));
     findings
+}
+
+fn member_health(member: &Member) -> Option<Finding> {
+    let Member { id, address, .. } = member;
+    let Some(state) = &member.state else {
+        let error = member.error.as_deref().unwrap_or_default();
+        let message = format!("node {id} ({address}) is unreachable: {error}");
+        let fix = "start it, or replace it with `higuma cluster replace`";
+        return Some(finding(Status::Fail, message, fix));
+    };
+
+    let mut status = Status::Pass;
+    let mut details = Vec::new();
+    if let Some(round_trip) = member.round_trip_ms {
+        details.push(format!("round trip {round_trip} ms"));
+    }
+    if let Some(sync) = member.sync_ms {
+        details.push(format!("sync {sync} ms"));
+    }
+    if member.round_trip_ms.unwrap_or(0.0) + member.sync_ms.unwrap_or(0.0) > SLOW_MEMBER_MS {
+        status = Status::Warning;
+    }
+    if state.lag > MAX_LAG {
+        status = Status::Warning;
+        details.push(format!("{} log entries behind", state.lag));
+    }
+    if let Some(problem) = &member.problem {
+        status = if member.votes { Status::Fail } else { Status::Warning };
+        details.push(problem.clone());
+    }
+    if details.is_empty() {
+        return None;
+    }
+
+    let fix = if status == Status::Pass { "" } else { "check its disk and network" };
+    Some(finding(status, format!("node {id}: {}", details.join(", ")), fix))
+}
+
+fn quota(api: &Api, state: &Snapshot) -> Vec<Finding> {
+    let free = api.quota.saturating_sub(state.bytes());
+    if free >= api.quota / 10 {
+        return Vec::new();
+    }
+
+    let status = if free < MIN_FREE_QUOTA { Status::Fail } else { Status::Warning };
+    let message = format!(
+        "resources use {} of the quota of {} bytes, and writes that exceed it fail",
+        state.bytes(),
+        api.quota
+    );
+    vec![finding(status, message, "delete unused resources, or raise --state-quota")]
 }
 
 fn storage(cluster: &Cluster) -> Vec<Finding> {

@@ -1,6 +1,7 @@
 //! Server and cluster status.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use higuma_api::cluster::{
     Cluster, Disk, Divergence, FormerSecrets, Member, MemberRole, MemberState, Secrets,
@@ -69,6 +70,7 @@ pub(crate) async fn status(api: &Api) -> Cluster {
         version: snapshot.version(),
         epoch: format!("{:016x}", api.store.local_state().epoch),
         cluster_version: snapshot.cluster_version().0,
+        failure_tolerance: cluster.health.failure_tolerance,
         members: cluster.members.iter().map(|it| member(&cluster, it)).collect(),
         secrets: secrets(&snapshot),
         diverged: diverged
@@ -119,6 +121,14 @@ fn member(cluster: &higuma_store::Cluster, member: &higuma_store::Member) -> Mem
         false => MemberRole::Learner,
     };
     let error = member.state.as_ref().err().map(ToString::to_string);
+
+    let health = cluster.health.members.get(&member.id).cloned().unwrap_or_default();
+    let mut problem = health.problem;
+    if problem.is_none() && !health.unreachable_peers.is_empty() {
+        let peers: Vec<_> =
+            health.unreachable_peers.iter().map(|id| format!("node {id}")).collect();
+        problem = Some(format!("it cannot reach {}", peers.join(", ")));
+    }
     Member {
         id: member.id,
         address: member.address.clone(),
@@ -126,7 +136,15 @@ fn member(cluster: &higuma_store::Cluster, member: &higuma_store::Member) -> Mem
         role,
         state,
         error,
+        round_trip_ms: health.round_trip.map(milliseconds),
+        sync_ms: health.sync_time.map(milliseconds),
+        problem,
     }
+}
+
+/// Converts a duration to milliseconds with one decimal.
+fn milliseconds(duration: Duration) -> f64 {
+    (duration.as_secs_f64() * 10_000.0).round() / 10.0
 }
 
 pub(crate) fn respond(api: &Api, body: impl Serialize) -> ApiResponse {

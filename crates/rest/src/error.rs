@@ -242,7 +242,7 @@ impl From<(Action, ReadError)> for ApiError {
             matches!(action, Action::Get | Action::List | Action::History | Action::Backup);
         let detail = match &error {
             ReadError::Unavailable(_) if is_read => format!("{error}: {hint}"),
-            // A write starts with a read, so report this as a write error.
+            // The read was part of a write, so report this as a write error.
             ReadError::Unavailable(reason) => WriteError::NoLeader(reason.clone()).to_string(),
             ReadError::Behind { .. } => error.to_string(),
         };

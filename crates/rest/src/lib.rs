@@ -25,6 +25,7 @@ mod index;
 mod insight;
 mod members;
 mod mutant;
+mod optimistic;
 mod origin;
 mod overview;
 mod path;

@@ -14,8 +14,7 @@ use higuma_store::{MemberNames, NodeId, PING_INTERVAL, PING_TIMEOUT, Serve, Time
 pub struct TimerFlags {
     /// Leader heartbeat interval in milliseconds.
     ///
-    /// A round trip between members must take less than three quarters of it. Use the same timers
-    /// on all members. They must be less than 120 ms apart to connect, whatever the timers.
+    /// It does not limit the round trip between members. Use the same timers on all members.
     #[arg(
         long,
         env = "HIGUMA_HEARTBEAT_MS",
@@ -27,7 +26,8 @@ pub struct TimerFlags {
     heartbeat_ms: u32,
     /// Minimum election timeout in milliseconds.
     ///
-    /// Must be at least twice the heartbeat interval.
+    /// A follower requests votes after a random time without heartbeats, between the minimum and
+    /// the maximum. Must be at least twice the heartbeat interval.
     #[arg(
         long,
         env = "HIGUMA_ELECTION_MIN_MS",
@@ -39,7 +39,7 @@ pub struct TimerFlags {
     election_min_ms: u32,
     /// Maximum election timeout in milliseconds.
     ///
-    /// At most 1500 in a zone.
+    /// Above 1000, the timeouts of reads and writes grow in proportion. At most 1500 in a zone.
     #[arg(
         long,
         env = "HIGUMA_ELECTION_MAX_MS",

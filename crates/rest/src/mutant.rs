@@ -8,6 +8,8 @@ pub enum Mutant {
     ForgetKeys,
     /// A watch skips some versions.
     SkipVersions,
+    /// A rejection or "unchanged" is answered from this node's state without confirming it.
+    StaleAdmission,
 }
 
 impl Mutant {
@@ -16,6 +18,7 @@ impl Mutant {
         ("split-transaction", Self::SplitTransaction),
         ("forget-keys", Self::ForgetKeys),
         ("skip-versions", Self::SkipVersions),
+        ("stale-admission", Self::StaleAdmission),
     ];
 
     /// Returns the configured defect, but only in debug builds with the `mutants` feature.

@@ -1,6 +1,7 @@
 //! `POST /_transactions`: several changes applied atomically as one log entry. Each is admitted
 //! against the state that the preceding ones produce.
 
+mod analysis;
 mod impact;
 mod request;
 
@@ -8,13 +9,12 @@ use std::sync::Arc;
 
 use higuma_api::plan::{OperationResult, Outcome, Preview, ResourceRef, TransactionResult};
 use higuma_model::{
-    Admission, ApplyRejection, Effect, Key, MAX_BULK_OPERATIONS, MAX_OPERATIONS, Origin, Rejection,
-    Scope, Snapshot, Timestamp, Transaction, TransactionBuilder, Violation, WriteOptions,
-    change_warnings, render,
+    Admission, ApplyRejection, Effect, Intent, Key, MAX_BULK_OPERATIONS, MAX_OPERATIONS, Origin,
+    Rejection, Scope, Snapshot, Timestamp, Transaction, TransactionBuilder, Violation,
+    WriteOptions, change_warnings, render,
 };
-use higuma_store::{Consistency, WriteError, preview};
+use higuma_store::{WriteError, preview};
 use http::{Uri, header};
-use tokio::task::spawn_blocking;
 
 use crate::api::{Api, now};
 use crate::body;
@@ -23,11 +23,12 @@ use crate::error::{Action, ApiError};
 use crate::expiry::mesh_warnings;
 use crate::idempotency::{IdempotencyKey, effect, modified_at};
 use crate::mutant::Mutant;
+use crate::optimistic::{self, Attempt, Basis};
 use crate::origin;
 use crate::permission::write_permissions;
 use crate::response::ApiResponse;
 use crate::routes::Call;
-use crate::write::{MAX_ATTEMPTS, provide_cas, random};
+use crate::write::{provide_cas, random};
 pub(crate) use impact::plan;
 use request::{Change, RequestOp};
 
@@ -88,64 +89,69 @@ struct TransactionRequest {
 }
 
 async fn apply(api: &Api, request: &TransactionRequest) -> Result<ApiResponse, ApiError> {
-    for attempt in 1.. {
-        let read = api.store.read(Consistency::Linearizable).await;
-        let snapshot = read.map_err(|error| (ACTION, error))?;
-        if let Some(idempotency_key) = &request.idempotency_key
-            && let Some(first) = idempotency_key.lookup(ACTION, &snapshot)?
-        {
-            return Ok(ApiResponse {
-                replayed: true,
-                ..request.response(&first.effects, first.version)
-            });
-        }
-        let now = now();
-        let plan = request.plan(api, &snapshot, now).await?;
-        if request.query.dry_run {
-            let (version, (operations, also_deleted)) =
-                (snapshot.version(), plan.preview(request, &snapshot)?);
-            let expiring = request.ops.iter().flat_map(|op| mesh_warnings(&plan.after, &op.key));
-            let mut warnings: Vec<_> = expiring.collect();
-            warnings.extend(plan.collect_warnings(request, snapshot).await);
-            let preview = Some(Preview { dry_run: true, also_deleted, advice: warnings });
-            return Ok(ApiResponse::ok(
-                version,
-                TransactionResult { version, operations, preview },
-            ));
-        }
-        if plan.transaction.operations.is_empty() && request.idempotency_key.is_none() {
-            return Ok(request.response(&plan.effects, snapshot.version()));
-        }
-        let result = match Mutant::active(api.mutant) {
-            Some(Mutant::SplitTransaction) => {
-                write_split(api, &plan.transaction, &request.origin).await
-            }
-            _ => api.store.write_with_origin(&plan.transaction, &request.origin).await,
-        };
-        match result {
-            Ok(version) => {
-                let current = api.store.snapshot();
-                if let Some(idempotency_key) = &request.idempotency_key
-                    && let Some(first) = idempotency_key.lookup(ACTION, &current)?
-                {
-                    let replayed = first.id != plan.transaction.id;
-                    return Ok(ApiResponse {
-                        replayed,
-                        ..request.response(&first.effects, first.version)
-                    });
-                }
-                return Ok(request.response(&plan.effects, version));
-            }
-            Err(WriteError::Rejected(ApplyRejection::Stale { detail }))
-                if attempt < MAX_ATTEMPTS =>
-            {
-                tracing::debug!(detail, "state changed; retrying admission");
-            }
-            Err(WriteError::Rejected(rejection)) => return Err(request.rejection_error(&rejection)),
-            Err(error) => return Err((ACTION, error).into()),
-        }
+    // A dry run writes no entry that could carry checks, and a bulk entry has no room for more.
+    let mut local = None;
+    if !request.query.dry_run && !request.query.bulk {
+        local = Basis::local(api, &request.intents());
     }
-    unreachable!("the last attempt returns")
+    optimistic::write(api, ACTION, local, |basis| attempt(api, request, basis)).await
+}
+
+/// Admits the request against one snapshot and writes it.
+async fn attempt(
+    api: &Api,
+    request: &TransactionRequest,
+    basis: Basis,
+) -> Result<Attempt, ApiError> {
+    let Basis { snapshot, checks } = basis;
+    if let Some(idempotency_key) = &request.idempotency_key
+        && let Some(first) = idempotency_key.lookup(ACTION, &snapshot)?
+    {
+        let response = request.response(&first.effects, first.version);
+        return Ok(Attempt::Committed(ApiResponse { replayed: true, ..response }));
+    }
+
+    let mut plan = request.plan(api, &snapshot, now()).await?;
+    if request.query.dry_run {
+        let version = snapshot.version();
+        let (operations, also_deleted) = plan.preview(request, &snapshot)?;
+        let expiring = request.ops.iter().flat_map(|op| mesh_warnings(&plan.after, &op.key));
+        let mut warnings: Vec<_> = expiring.collect();
+        warnings.extend(plan.collect_warnings(request, snapshot).await);
+
+        let preview = Some(Preview { dry_run: true, also_deleted, advice: warnings });
+        let result = TransactionResult { version, operations, preview };
+        return Ok(Attempt::Unwritten(ApiResponse::ok(version, result)));
+    }
+    if plan.transaction.operations.is_empty() && request.idempotency_key.is_none() {
+        return Ok(Attempt::Unwritten(request.response(&plan.effects, snapshot.version())));
+    }
+
+    plan.transaction.checks.extend(checks);
+    let result = match Mutant::active(api.mutant) {
+        Some(Mutant::SplitTransaction) => {
+            write_split(api, &plan.transaction, &request.origin).await
+        }
+        _ => api.store.write_with_origin(&plan.transaction, &request.origin).await,
+    };
+    let describe = |error| match error {
+        WriteError::Rejected(rejection) => request.rejection_error(&rejection),
+        error => (ACTION, error).into(),
+    };
+    let version = match result {
+        Ok(version) => version,
+        Err(error) => return Ok(Attempt::from_error(error, describe)),
+    };
+
+    let current = api.store.applied_state();
+    if let Some(idempotency_key) = &request.idempotency_key
+        && let Some(first) = idempotency_key.lookup(ACTION, &current)?
+    {
+        let replayed = first.id != plan.transaction.id;
+        let response = request.response(&first.effects, first.version);
+        return Ok(Attempt::Committed(ApiResponse { replayed, ..response }));
+    }
+    Ok(Attempt::Committed(request.response(&plan.effects, version)))
 }
 
 /// Implements a deliberate defect: writes the first half, then the rest unconditionally.
@@ -175,6 +181,14 @@ struct Plan {
 }
 
 impl TransactionRequest {
+    fn intents(&self) -> Vec<Intent<'_>> {
+        let intents = self.ops.iter().map(|op| match op.change {
+            Change::Put { .. } => Intent::Put(&op.key),
+            Change::Delete => Intent::Delete(&op.key),
+        });
+        intents.collect()
+    }
+
     async fn plan(&self, api: &Api, before: &Snapshot, now: Timestamp) -> Result<Plan, ApiError> {
         let id = before.request_id(now, random());
         let Query { strict, disable_mtls, .. } = self.query;
@@ -277,14 +291,14 @@ impl Plan {
     ) -> Vec<String> {
         let is_put = |op: &&RequestOp| matches!(op.change, Change::Put { .. });
         let put: Vec<Key> = request.ops.iter().filter(is_put).map(|op| op.key.clone()).collect();
-        let task = spawn_blocking(move || {
+        let task = analysis::run(move || {
             [
                 change_warnings(&before, &self.after, &put),
                 higuma_xds::disruptions(&before, &self.after),
             ]
             .concat()
         });
-        [self.warnings, task.await.unwrap_or_default()].concat()
+        [self.warnings, task.await].concat()
     }
 }
 

@@ -1,12 +1,12 @@
-//! PUT and DELETE: admission against a fresh snapshot, then one transaction.
+//! PUT and DELETE: admission, then one transaction.
 
 use axum::body::Body;
 use higuma_model::{
-    Admission, AdmittedChange, ApplyRejection, CaRequest, CaSource, Document, Effect, ExpectedKey,
-    Key, Origin, Rejection, RequestId, Role, Snapshot, Violation, check,
+    Admission, AdmittedChange, CaRequest, CaSource, Document, Effect, ExpectedKey, Intent, Key,
+    Origin, Rejection, RequestId, Role, Snapshot, Violation, check,
 };
 use higuma_serve::pki::{InvalidCa, ProvidedCa};
-use higuma_store::{Consistency, WriteError, preview};
+use higuma_store::preview;
 use http::StatusCode;
 use http::request::Parts;
 use serde_json::json;
@@ -16,12 +16,10 @@ use crate::body;
 use crate::error::{Action, ApiError};
 use crate::expiry::mesh_warnings;
 use crate::idempotency::{IdempotencyKey, effect, modified_at};
+use crate::optimistic::{self, Attempt, Basis};
 use crate::origin;
 use crate::query::Query;
 use crate::response::ApiResponse;
-
-/// Maximum admission attempts when the state changes concurrently.
-pub(crate) const MAX_ATTEMPTS: u32 = 3;
 
 /// A request to change one resource.
 struct WriteRequest<'a> {
@@ -57,7 +55,10 @@ pub(crate) async fn put(
     };
     let origin = origin::from_request(api, action, request)?;
     let write = WriteRequest { action, key, query, idempotency_key, warnings, origin };
-    admit_and_write(api, write, |admission| admission.put(document.clone(), precondition)).await
+
+    let admit = |admission: &Admission<'_>| admission.put(document.clone(), precondition);
+    let local = Basis::local(api, &[Intent::Put(key)]);
+    optimistic::write(api, action, local, |basis| write.attempt(api, basis, &admit)).await
 }
 
 pub(crate) async fn delete(api: &Api, key: &Key, request: &Parts) -> Result<ApiResponse, ApiError> {
@@ -69,37 +70,47 @@ pub(crate) async fn delete(api: &Api, key: &Key, request: &Parts) -> Result<ApiR
     let origin = origin::from_request(api, action, request)?;
     let cascade = query.cascade;
     let write = WriteRequest { action, key, query, idempotency_key, warnings: Vec::new(), origin };
-    admit_and_write(api, write, |admission| match cascade {
-        true => admission.delete_cascading(key, precondition),
-        false => admission.delete(key, precondition),
-    })
-    .await
+
+    let admit = |admission: &Admission<'_>| {
+        if cascade {
+            admission.delete_cascading(key, precondition)
+        } else {
+            admission.delete(key, precondition)
+        }
+    };
+    let local = Basis::local(api, &[Intent::Delete(key)]);
+    optimistic::write(api, action, local, |basis| write.attempt(api, basis, &admit)).await
 }
 
-/// Admits a change against the current state and writes it, retrying on conflict.
-async fn admit_and_write(
-    api: &Api,
-    write: WriteRequest<'_>,
-    admit: impl Fn(&Admission<'_>) -> Result<AdmittedChange, Rejection>,
-) -> Result<ApiResponse, ApiError> {
-    let (action, key) = (write.action, write.key);
-    for attempt in 1.. {
-        // A stale read could miss a mesh that another node acknowledged, or wrongly report no
-        // change.
-        let read = api.store.read(Consistency::Linearizable).await;
-        let snapshot = read.map_err(|error| (action, error))?;
+impl WriteRequest<'_> {
+    /// Admits the change against one snapshot and writes it.
+    async fn attempt(
+        &self,
+        api: &Api,
+        basis: Basis,
+        admit: &(dyn Fn(&Admission<'_>) -> Result<AdmittedChange, Rejection> + Sync),
+    ) -> Result<Attempt, ApiError> {
+        let Self { action, key, .. } = *self;
+        let Basis { snapshot, checks } = basis;
         let now = now();
         let id = snapshot.request_id(now, random());
-        if let Some(response) = write.recorded_response(&snapshot, id)? {
-            return Ok(response);
+        if let Some(response) = self.recorded_response(&snapshot, id)? {
+            return Ok(Attempt::Committed(response));
         }
-        let Query { strict, disable_mtls, .. } = write.query;
-        let (role, loopback) = (&api.role, api.loopback);
-        let admission =
-            Admission { snapshot: &snapshot, role, id, now, strict, disable_mtls, loopback };
+
+        let admission = Admission {
+            snapshot: &snapshot,
+            role: &api.role,
+            id,
+            now,
+            strict: self.query.strict,
+            disable_mtls: self.query.disable_mtls,
+            loopback: api.loopback,
+        };
         let mut admitted = admit(&admission).map_err(|error| ApiError::rejected(action, error))?;
         provide_cas(api, &mut admitted).await?;
-        if let Some(idempotency_key) = &write.idempotency_key {
+
+        if let Some(idempotency_key) = &self.idempotency_key {
             // Record the key even for a no-op, because a later retry might not be one.
             let transaction =
                 admitted.transaction.get_or_insert_with(|| admission.noop_transaction(key));
@@ -108,35 +119,36 @@ async fn admit_and_write(
                 after.map_err(|rejection| ApiError::from_store_rejection(action, &rejection))?;
             let effects = [effect(key, &snapshot, &after)];
             transaction.options.idempotency = Some(idempotency_key.record(&effects));
+            if !checks.is_empty() {
+                // The recorded effect depends on the stored content.
+                transaction.checks.extend(admission.noop_transaction(key).checks);
+            }
         }
+
         let Some(transaction) = &mut admitted.transaction else {
             admitted.warnings.extend(mesh_warnings(&snapshot, key));
             let current = snapshot.get(key).map(|resource| resource.modified_at);
-            return Ok(respond(admitted.created, &admitted.warnings, snapshot.version(), current));
+            let response =
+                respond(admitted.created, &admitted.warnings, snapshot.version(), current);
+            return Ok(Attempt::Unwritten(response));
         };
-        transaction.options.quota = Some(api.quota);
-        match api.store.write_with_origin(transaction, &write.origin).await {
-            Ok(version) => {
-                let current = api.store.snapshot();
-                if let Some(response) = write.recorded_response(&current, id)? {
-                    return Ok(response);
-                }
-                admitted.warnings.extend(mesh_warnings(&current, key));
-                let current = current.get(key).map(|resource| etag(version, resource.modified_at));
-                return Ok(respond(admitted.created, &admitted.warnings, version, current));
-            }
-            Err(WriteError::Rejected(ApplyRejection::Stale { detail }))
-                if attempt < MAX_ATTEMPTS =>
-            {
-                tracing::debug!(%key, detail, "state changed; retrying admission");
-            }
-            Err(error) => return Err((action, error).into()),
-        }
-    }
-    unreachable!("the last attempt returns")
-}
 
-impl WriteRequest<'_> {
+        transaction.checks.extend(checks);
+        transaction.options.quota = Some(api.quota);
+        let version = match api.store.write_with_origin(transaction, &self.origin).await {
+            Ok(version) => version,
+            Err(error) => return Ok(Attempt::from_error(error, |error| (action, error).into())),
+        };
+
+        let current = api.store.applied_state();
+        if let Some(response) = self.recorded_response(&current, id)? {
+            return Ok(Attempt::Committed(response));
+        }
+        admitted.warnings.extend(mesh_warnings(&current, key));
+        let current = current.get(key).map(|resource| etag(version, resource.modified_at));
+        Ok(Attempt::Committed(respond(admitted.created, &admitted.warnings, version, current)))
+    }
+
     /// Returns the response recorded for the idempotency key. It is a replay unless request `id`
     /// recorded it.
     fn recorded_response(

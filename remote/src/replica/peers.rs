@@ -13,7 +13,7 @@ use higuma_store::{Consistency, NodeId, Store};
 use prost::Message;
 use prost::bytes::Bytes;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Interval between peer polls, which determines how stale their progress is.
@@ -28,7 +28,7 @@ pub(crate) const LOST_AFTER: Duration = Duration::from_secs(90);
 
 /// Time without a quorum after which this replica sends its proxies to its peers. Longer than an
 /// election.
-pub(crate) const PARTITIONED_AFTER: Duration = Duration::from_secs(3);
+pub(crate) const PARTITIONED_AFTER: Duration = Duration::from_millis(4500);
 
 /// Time without a quorum after which this replica assumes it is the last one and serves its latest
 /// state.
@@ -253,20 +253,31 @@ impl Replicas {
 
     /// Updates the peer and quorum status until shutdown.
     pub(crate) async fn run(&self, store: Store, stop: CancellationToken) -> anyhow::Result<()> {
-        // Start without a quorum: this replica may have missed writes while it was down.
-        let mut lost_at = Some(Instant::now());
+        // The polls do not wait for the reads, so an election makes no peer look silent.
+        let poll = async {
+            loop {
+                self.poll_peers(&store).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = poll => {}
+            () = self.track_quorum(&store) => {}
+        }
+        Ok(())
+    }
+
+    async fn track_quorum(&self, store: &Store) {
+        let mut lost_at = None;
         loop {
-            let confirmed = timeout(PARTITIONED_AFTER, store.read(Consistency::Linearizable));
-            let (confirmed, ()) = tokio::join!(confirmed, self.poll_peers(&store));
-            lost_at = match confirmed {
-                Ok(Ok(_)) => None,
-                _ => lost_at.or_else(|| Some(Instant::now())),
+            let started = Instant::now();
+            lost_at = match store.read(Consistency::Linearizable).await {
+                Ok(_) => None,
+                Err(_) => lost_at.or(Some(started)),
             };
             self.update_quorum(lost_at.map(|since| since.elapsed()));
-            tokio::select! {
-                () = stop.cancelled() => return Ok(()),
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -197,8 +197,10 @@ fn batch_checks(checks: &[Check], batch: &[Operation]) -> Vec<Check> {
     for check in checks {
         let applies = match check {
             Check::Exists(key) => seen.insert(key),
-            Check::Empty { .. } | Check::Epoch(_) => true,
-            Check::Absent(key) | Check::Unchanged { key, .. } => written.contains(key),
+            Check::Empty { .. } | Check::ListUnchanged { .. } | Check::Epoch(_) => true,
+            Check::Absent(key) | Check::Unchanged { key, .. } | Check::CreatedAt { key, .. } => {
+                written.contains(key)
+            }
         };
         relevant.extend(applies.then(|| check.clone()));
     }

@@ -47,6 +47,23 @@ fn check(snapshot: &Snapshot, check: &Check) -> Result<(), FailedCheck> {
             None => return Ok(()),
             Some(first) => (&first.key, Some(first.modified_at), format!("{} exists", first.key)),
         },
+        Check::CreatedAt { key, created } => match snapshot.get(key) {
+            Some(resource) if resource.created == *created => return Ok(()),
+            _ => (key, current(key), format!("{key} was deleted")),
+        },
+        Check::ListUnchanged { kind, mesh, count, version } => {
+            let mut found = 0;
+            let mut newest = 0;
+            for resource in snapshot.in_mesh(*kind, mesh) {
+                found += 1;
+                newest = newest.max(resource.modified_at);
+            }
+            if found == *count && newest <= *version {
+                return Ok(());
+            }
+            let reason = format!("a {kind} has changed since version {version}");
+            return Err(FailedCheck { key: None, reason });
+        }
         Check::Epoch(epoch) => match snapshot.epochs().next_back() {
             Some(latest) if latest.nonce == *epoch => return Ok(()),
             _ => {

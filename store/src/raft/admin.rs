@@ -1,8 +1,6 @@
 //! Admin operations on the leader. This module handles dispatch and leadership transfer; `reconfig`
 //! handles membership changes.
 
-use std::time::Duration;
-
 use openraft::async_runtime::watch::WatchReceiver as _;
 
 use super::node::RaftNode;
@@ -10,12 +8,8 @@ use super::types::NodeId;
 use crate::proto;
 use crate::proto::administer_request::Operation;
 
-/// Time for the transfer target to win its election, which takes one round of synced votes. After
-/// that, a normal election takes place.
-const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1500);
-
-/// Maximum replication lag, in entries, for promotion or transfer. openraft gives a transfer target
-/// the minimum election timeout to catch up.
+/// Maximum replication lag, in entries, for promotion or transfer. A transfer target has about one
+/// election timeout to catch up.
 pub(crate) const MAX_LAG: u64 = 1000;
 
 /// The outcome of an admin operation.
@@ -27,6 +21,8 @@ pub(crate) enum AdminOutcome {
     NotLeader(Option<NodeId>),
     /// The operation was rejected. Nothing was changed.
     Rejected(String),
+    /// The operation is not possible now, but may be soon. Nothing was changed.
+    Unavailable(String),
     Unknown(String),
 }
 
@@ -55,19 +51,20 @@ impl RaftNode {
             Err(reason) => return AdminOutcome::Rejected(reason),
         };
         tracing::info!(target, "transferring leadership");
-        if let Err(error) = self.raft.trigger().transfer_leader(target).await {
+        if let Err(error) = self.elections.transfer_leadership(target).await {
             return AdminOutcome::Unknown(error.to_string());
         }
-        match tokio::time::timeout(TRANSFER_TIMEOUT, self.wait_for_other_leader()).await {
+        let timeout = self.timers.leader_timeout();
+        match tokio::time::timeout(timeout, self.wait_for_other_leader()).await {
             Ok(Some(leader)) if to.is_none_or(|to| to == leader) => AdminOutcome::Done(leader),
-            Ok(Some(leader)) => AdminOutcome::Rejected(format!(
+            Ok(Some(leader)) => AdminOutcome::Unavailable(format!(
                 "node {leader} was elected instead of node {target}; retry to transfer to \
                  node {target}"
             )),
             Ok(None) => AdminOutcome::Unknown("this node is shutting down".to_owned()),
             Err(_) => AdminOutcome::Unknown(format!(
                 "node {target} did not become leader within {} ms",
-                TRANSFER_TIMEOUT.as_millis()
+                timeout.as_millis()
             )),
         }
     }
@@ -148,7 +145,7 @@ impl AdminOutcome {
         match self {
             Self::Done(node) => format!("completed by node {node}"),
             Self::NotLeader(_) => "this node is no longer the leader".to_owned(),
-            Self::Rejected(reason) | Self::Unknown(reason) => reason,
+            Self::Rejected(reason) | Self::Unavailable(reason) | Self::Unknown(reason) => reason,
         }
     }
 }
@@ -160,6 +157,7 @@ impl From<AdminOutcome> for proto::AdministerReply {
             AdminOutcome::Done(node) => Wire::Done(node),
             AdminOutcome::NotLeader(leader) => Wire::Leader(leader.unwrap_or_default()),
             AdminOutcome::Rejected(reason) => Wire::Rejected(reason),
+            AdminOutcome::Unavailable(reason) => Wire::Unavailable(reason),
             AdminOutcome::Unknown(reason) => Wire::Unknown(reason),
         };
         Self { result: Some(result) }

@@ -9,9 +9,9 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::election::Elections;
 use super::log_writer::FatalSignal;
 use super::membership::Membership;
-use super::network::REMOVED_KEY;
 use super::node::Raft;
 use super::reconfig;
 use super::state_machine::SnapshotFiles;
@@ -44,8 +44,7 @@ pub(crate) struct DiskMonitor {
     pub(crate) fatal: FatalSignal,
     /// The voter change that was in progress at the previous check.
     pub(crate) pending_change: Option<LogId>,
-    /// The peer last queried about whether this node was removed.
-    pub(crate) last_probed: NodeId,
+    pub(crate) elections: Arc<Elections>,
 }
 
 impl DiskMonitor {
@@ -88,20 +87,15 @@ impl DiskMonitor {
         let members = self.membership.members();
         let is_single_node = members.len() == 1 && members.contains_key(&self.node);
         let is_leader = leader == Some(self.node) || is_single_node;
-        let rejection = match is_leader {
-            true => {
-                self.pending_change =
-                    reconfig::finish_joint_consensus(&self.raft, self.pending_change).await;
-                if let Some(local) = members.get(&self.node) {
-                    reconfig::publish_address(&self.raft, self.node, &local.address).await;
-                }
-                self.check_as_leader(local).await
+        let mut rejection = None;
+        if is_leader {
+            self.pending_change =
+                reconfig::finish_joint_consensus(&self.raft, self.pending_change).await;
+            if let Some(local) = members.get(&self.node) {
+                reconfig::publish_address(&self.raft, self.node, &local.address).await;
             }
-            false => {
-                self.check_removed().await;
-                None
-            }
-        };
+            rejection = self.check_as_leader(local).await;
+        }
         if rejection != previous.rejection {
             match &rejection {
                 Some(reason) => tracing::warn!(%reason, "rejecting puts"),
@@ -118,25 +112,6 @@ impl DiskMonitor {
         host::spawn_blocking(check).await.map_err(io::Error::other)?
     }
 
-    /// Stops this node if a peer reports it as removed. A removed node gets no RPCs, so it polls.
-    async fn check_removed(&mut self) {
-        let members = self.membership.members();
-        let peers = members.keys().filter(|id| **id != self.node);
-        // Rotate through the peers, because any one of them may be down for a long time.
-        let Some(peer) =
-            peers.clone().find(|id| **id > self.last_probed).or_else(|| peers.clone().next())
-        else {
-            return;
-        };
-        self.last_probed = *peer;
-        if let Err(error) = self.membership.peer_status(*peer).await
-            && error.metadata().contains_key(REMOVED_KEY)
-        {
-            tracing::error!(reason = error.message(), "this node must stop");
-            self.fatal.raise(error.message());
-        }
-    }
-
     /// Returns the reason to reject puts, if any. Transfers leadership if the local disk is low.
     async fn check_as_leader(&self, local: DiskSpace) -> Option<Arc<str>> {
         let members = self.membership.members();
@@ -150,7 +125,7 @@ impl DiskMonitor {
         });
         if let Some((_, target)) = target.max().filter(|_| local.is_low) {
             tracing::warn!(target, "transferring leadership to a node with free disk space");
-            if let Err(error) = self.raft.trigger().transfer_leader(target).await {
+            if let Err(error) = self.elections.transfer_leadership(target).await {
                 tracing::warn!(%error, "failed to transfer leadership");
             }
         }

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -13,6 +14,7 @@ use tonic::{Code, Status};
 use super::membership::Membership;
 use super::network::Client;
 use super::node::{ProposalResult, Raft};
+use super::pipeline::Pacer;
 use super::types::NodeId;
 use crate::proto;
 
@@ -22,12 +24,14 @@ const MAX_QUEUED_WRITES: usize = 1024;
 /// Size at which a batch stops accepting more writes.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Maximum batches in flight. Later batches fill while the first is replicated, so a higher limit
-/// would only make them smaller.
-const MAX_INFLIGHT_BATCHES: usize = 8;
+/// Maximum batches in flight, enough to keep sending throughout two round trips of 300 ms.
+pub(super) const MAX_INFLIGHT_BATCHES: usize = 128;
 
-/// Timeout for opening a stream to the leader.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Batches that are sent without pacing. With fewer, the leader would wait for work.
+const UNPACED_BATCHES: usize = 2;
+
+/// Batches that wait for the connection. It bounds memory if the link is slow.
+const MAX_UNSENT_BATCHES: usize = 8;
 
 /// The result of forwarding a write.
 #[derive(Debug, Clone)]
@@ -89,7 +93,7 @@ impl Forwarder {
     }
 
     pub(super) async fn run(mut self) {
-        while let Some(first) = self.writes.recv().await {
+        while let Some(first) = next_awaited(&mut self.writes).await {
             self.forward(first).await;
         }
     }
@@ -120,20 +124,24 @@ impl Forwarder {
         mut client: Client,
         in_flight: &mut VecDeque<Waiters>,
     ) -> ForwardResult {
-        let (messages, stream) = mpsc::channel(MAX_INFLIGHT_BATCHES);
-        self.send_batch(first, &messages, in_flight);
-        let open = client.propose_stream(ReceiverStream::new(stream));
-        let mut replies = match tokio::time::timeout(OPEN_TIMEOUT, open).await {
-            Ok(Ok(replies)) => replies.into_inner(),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                return ForwardResult::UnaryOnly;
-            }
-            Ok(Err(status)) => return status_to_result(&status).into(),
-            Err(_) => {
-                return ProposalResult::Unknown("the leader did not respond".to_owned()).into();
-            }
+        let (messages, receiver) = mpsc::channel(MAX_UNSENT_BATCHES);
+        let first = self.next_batch(first, in_flight);
+        let requests = stream::iter([first]).chain(ReceiverStream::new(receiver));
+        let mut replies = match client.propose_stream(requests).await {
+            Ok(replies) => replies.into_inner(),
+            Err(status) if status.code() == Code::Unimplemented => return ForwardResult::UnaryOnly,
+            Err(status) => return status_to_result(&status).into(),
         };
+
+        let mut pacer = Pacer::new(MAX_INFLIGHT_BATCHES - UNPACED_BATCHES);
         loop {
+            let paced = (in_flight.len() + 1).saturating_sub(UNPACED_BATCHES);
+            let next_write = async {
+                pacer.ready(paced).await;
+                let permit = messages.reserve().await.ok()?;
+                let write = next_awaited(&mut self.writes).await?;
+                Some((permit, write))
+            };
             tokio::select! {
                 reply = replies.message() => match reply {
                     Ok(Some(proto::ProposedMany { replies })) => {
@@ -148,32 +156,42 @@ impl Forwarder {
                     }
                     Err(status) => return ProposalResult::Unknown(status.message().to_owned()).into(),
                 },
-                Some(write) = self.writes.recv(), if in_flight.len() < MAX_INFLIGHT_BATCHES => {
-                    self.send_batch(write, &messages, in_flight);
+                Some((permit, write)) = next_write => {
+                    permit.send(self.next_batch(write, in_flight));
+                    pacer.record_sent();
                 }
             }
         }
     }
 
-    /// Sends a write together with any other queued writes.
-    fn send_batch(
+    /// Combines a write with any other queued writes, and adds their waiters to `in_flight`.
+    fn next_batch(
         &mut self,
         first: Write,
-        messages: &mpsc::Sender<proto::ProposeMany>,
         in_flight: &mut VecDeque<Waiters>,
-    ) {
+    ) -> proto::ProposeMany {
         let mut bytes = first.command.len();
-        let (mut commands, mut waiters) = (vec![first.command], vec![first.reply_tx]);
+        let mut commands = vec![first.command];
+        let mut waiters = vec![first.reply_tx];
         while bytes < BATCH_BYTES {
             let Ok(Write { command, reply_tx }) = self.writes.try_recv() else { break };
             bytes += command.len();
             commands.push(command);
             waiters.push(reply_tx);
         }
-        // The channel cannot be full, because it holds only in-flight batches. If the stream is
-        // closed, all waiters receive its error.
-        let _ = messages.try_send(proto::ProposeMany { commands });
+
         in_flight.push_back(waiters);
+        proto::ProposeMany { commands }
+    }
+}
+
+/// Receives the next write whose caller has not timed out.
+async fn next_awaited(writes: &mut mpsc::Receiver<Write>) -> Option<Write> {
+    loop {
+        let write = writes.recv().await?;
+        if !write.reply_tx.is_closed() {
+            return Some(write);
+        }
     }
 }
 

@@ -1,9 +1,14 @@
 //! Log counters for metrics.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::latency::{LatencyCounts, LatencyHistogram};
 use crate::log::CommitStats;
+use crate::store::lock;
 
 /// Counters updated by the writer thread, except for `payload`. Reads may be slightly stale and are
 /// not atomic across counters.
@@ -14,6 +19,14 @@ pub(crate) struct LogCounters {
     entries: AtomicU64,
     bytes: AtomicU64,
     syncs: LatencyHistogram,
+    recent_sync: Mutex<RecentSync>,
+}
+
+#[derive(Debug, Default)]
+struct RecentSync {
+    last_duration: Duration,
+    /// The start of the commit in progress.
+    started: Option<Instant>,
 }
 
 /// Counter values accumulated since the log was opened.
@@ -34,6 +47,18 @@ impl LogCounters {
         }
     }
 
+    /// Returns the duration of the latest sync, or of the commit in progress if that is longer, so
+    /// that a disk that hangs shows up. It is zero before the first sync.
+    pub(crate) fn sync_time(&self) -> Duration {
+        let recent = lock(&self.recent_sync);
+        let current = recent.started.map(|started| started.elapsed());
+        recent.last_duration.max(current.unwrap_or_default())
+    }
+
+    pub(super) fn begin_commit(&self) {
+        lock(&self.recent_sync).started = Some(Instant::now());
+    }
+
     pub(super) fn add_payload(&self, bytes: u64) {
         self.payload.fetch_add(bytes, Relaxed);
     }
@@ -48,5 +73,8 @@ impl LogCounters {
         for sync in &stats.syncs {
             self.syncs.observe(*sync);
         }
+
+        let last_duration = stats.syncs.last().copied().unwrap_or_default();
+        *lock(&self.recent_sync) = RecentSync { last_duration, started: None };
     }
 }

@@ -44,10 +44,12 @@ pub(crate) struct LogStorage {
     cache: Arc<Mutex<LogCache>>,
     queue: Queue,
     counters: Arc<LogCounters>,
+    /// Records that need no sync of their own, and are written with the next batch.
+    deferred: Batch,
 }
 
 /// A read-only handle to the log.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct LogReader {
     cache: Arc<Mutex<LogCache>>,
 }
@@ -83,7 +85,7 @@ impl LogStorage {
         let shared = (Arc::clone(&cache), Arc::clone(&counters));
         let result = log_writer::start(log, shared.0, shared.1, guard);
         let (queue, writer) = result.map_err(OpenLogError::Thread)?;
-        Ok((Self { cache, queue, counters }, writer))
+        Ok((Self { cache, queue, counters, deferred: Batch::default() }, writer))
     }
 
     /// Returns a reader that can be used from any thread.
@@ -171,10 +173,20 @@ impl LogStorage {
         Ok(batch)
     }
 
-    async fn submit_one(&self, record: Record<'_>, flushed: IOFlushed<Types>) -> io::Result<()> {
+    async fn submit_one(
+        &mut self,
+        record: Record<'_>,
+        flushed: IOFlushed<Types>,
+    ) -> io::Result<()> {
         let mut batch = Batch::default();
         batch.push(record);
-        self.queue.submit(batch, flushed).await
+        self.submit(batch, flushed).await
+    }
+
+    async fn submit(&mut self, batch: Batch, flushed: IOFlushed<Types>) -> io::Result<()> {
+        let mut combined = std::mem::take(&mut self.deferred);
+        combined.append(batch);
+        self.queue.submit(combined, flushed).await
     }
 }
 
@@ -191,9 +203,17 @@ impl RaftLogStorage<Types> for LogStorage {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let bytes = proto::Vote::from(*vote).encode_to_vec();
-        let (sender, synced) = Types::oneshot();
-        self.submit_one(Record::Vote(&bytes), IOFlushed::signal(sender)).await?;
-        synced.await.map_err(io::Error::other)??;
+        let previous = self.cache().vote;
+        if previous.is_some_and(|previous| previous.leader_id == vote.leader_id) {
+            // The term and the candidate are already durable, which is all that Raft requires. This
+            // record only adds that the candidate won, so a failover need not wait for it.
+            self.deferred = Batch::default();
+            self.deferred.push(Record::Vote(&bytes));
+        } else {
+            let (sender, synced) = Types::oneshot();
+            self.submit_one(Record::Vote(&bytes), IOFlushed::signal(sender)).await?;
+            synced.await.map_err(io::Error::other)??;
+        }
         self.cache().vote = Some(*vote);
         Ok(())
     }
@@ -215,7 +235,7 @@ impl RaftLogStorage<Types> for LogStorage {
         I::IntoIter: OptionalSend,
     {
         match self.stage_entries(entries.into_iter().collect()) {
-            Ok(batch) => self.queue.submit(batch, flushed).await,
+            Ok(batch) => self.submit(batch, flushed).await,
             Err(error) => {
                 let copy = io::Error::new(error.kind(), error.to_string());
                 flushed.io_completed(Err(copy));
@@ -239,6 +259,17 @@ impl RaftLogStorage<Types> for LogStorage {
 }
 
 impl LogReader {
+    /// Returns the latest vote. Its term and candidate are durable.
+    pub(super) fn vote(&self) -> Option<Vote> {
+        self.cache().vote
+    }
+
+    /// Returns whether the log has an entry with this term and index.
+    pub(super) fn contains(&self, id: LogId) -> bool {
+        let entries = self.cache().read(id.index..=id.index);
+        entries.first().is_some_and(|entry| entry.log_id == id)
+    }
+
     /// Returns a size-limited prefix of the entries in `start..end`.
     pub(crate) fn read_limited(&self, start: u64, end: u64) -> Vec<Entry> {
         self.cache().read_limited(start, end)

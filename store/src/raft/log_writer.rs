@@ -230,6 +230,7 @@ impl<D: Disk> Writer<D> {
         if self.failed.is_some() || batch.is_empty() {
             return;
         }
+        self.counters.begin_commit();
         match self.log.commit(batch) {
             Ok(stats) => {
                 let entries = batch.records().filter(|r| matches!(r, Record::Append { .. }));

@@ -9,20 +9,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use higuma_model::ClusterId;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tonic::{Response, Status};
+use tonic::Status;
 
-use super::network::{Client, Transport};
+use super::link::{Link, Links, with_timeout};
+use super::network::Client;
 use super::node::Raft;
 use super::types::{MembershipConfig, NodeId};
 use crate::bootstrap::BootstrapError;
+use crate::options::Timers;
 use crate::proto;
+use crate::store::lock;
 
-/// Timeout for a status or query RPC.
-const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for querying a peer that is already known to be unreachable. It is short, so that a
+/// failed member does not slow down every query. Probes detect its return with the full timeout.
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// This node's view of one member.
 #[derive(Clone)]
@@ -31,7 +34,7 @@ pub(crate) struct MemberInfo {
     /// False for a learner, which receives the log but does not vote.
     pub(crate) is_voter: bool,
     /// `None` for this node, or if the address is invalid.
-    client: Option<Client>,
+    link: Option<Arc<Link>>,
 }
 
 pub(crate) type Members = BTreeMap<NodeId, MemberInfo>;
@@ -40,6 +43,7 @@ pub(crate) type Members = BTreeMap<NodeId, MemberInfo>;
 #[derive(Clone)]
 pub(crate) struct Membership {
     node: NodeId,
+    timers: Timers,
     members: watch::Receiver<Arc<Members>>,
 }
 
@@ -48,96 +52,145 @@ impl Membership {
         self.members.borrow().clone()
     }
 
+    /// Returns a peer's client for requests that may be large.
     pub(crate) fn client(&self, id: NodeId) -> Option<Client> {
-        self.members.borrow().get(&id)?.client.clone()
+        Some(self.members.borrow().get(&id)?.link.as_ref()?.bulk.clone())
     }
 
-    /// Fetches one member's status.
-    pub(crate) async fn peer_status(&self, id: NodeId) -> Result<proto::StatusReply, Status> {
-        match self.members().get(&id).cloned() {
-            Some(member) => call_peer(member, status).await,
-            None => Err(Status::not_found("not a member")),
+    /// Returns a peer's client for small requests.
+    pub(crate) fn control_client(&self, id: NodeId) -> Option<Client> {
+        Some(self.members.borrow().get(&id)?.link.as_ref()?.control.clone())
+    }
+
+    /// Returns the link to each peer.
+    pub(super) fn links(&self) -> BTreeMap<NodeId, Arc<Link>> {
+        let members = self.members.borrow();
+        members.iter().filter_map(|(id, member)| Some((*id, member.link.clone()?))).collect()
+    }
+
+    /// Returns the peers that do not answer heartbeats or probes, each with the reason.
+    pub(crate) fn unreachable_peers(&self) -> BTreeMap<NodeId, String> {
+        let mut unreachable = BTreeMap::new();
+        for (id, member) in self.members.borrow().iter() {
+            if let Some(link) = &member.link
+                && let Some(reason) = link.unreachable_reason(self.timers.status_timeout())
+            {
+                unreachable.insert(*id, reason);
+            }
         }
+        unreachable
     }
 
     /// Fetches the status of every peer.
     pub(crate) async fn peer_statuses(&self) -> PeerResponses<proto::StatusReply> {
-        self.call_peers(status).await
+        let call = |link: Arc<Link>| async move { status(&link, self.query_timeout(&link)).await };
+        self.call_peers(call).await
     }
 
-    /// Sends an opaque query to the control plane of every peer.
-    pub(crate) async fn query_peers(&self, query: Bytes) -> PeerResponses<proto::AskReply> {
-        let call = |mut client: Client| {
-            let query = query.clone();
-            async move { client.ask(proto::AskRequest { query }).await }
+    /// Fetches the status of every peer, and opens both connections to it if they are closed.
+    pub(super) async fn probe_peers(&self) -> PeerResponses<proto::StatusReply> {
+        let timeout = self.timers.status_timeout();
+        let call = |link: Arc<Link>| async move {
+            let mut bulk = link.bulk.clone();
+            let hello = with_timeout(timeout, bulk.hello(proto::HelloRequest { from: self.node }));
+            let (reply, _) = tokio::join!(status(&link, timeout), hello);
+            reply
         };
         self.call_peers(call).await
     }
 
-    async fn call_peers<T, F>(&self, call: impl Fn(Client) -> F) -> PeerResponses<T>
+    /// Sends an opaque query to the control plane of every peer.
+    pub(crate) async fn query_peers(&self, query: Bytes) -> PeerResponses<proto::AskReply> {
+        let call = |link: Arc<Link>| {
+            let request = proto::AskRequest { query: query.clone() };
+            let timeout = self.query_timeout(&link);
+            let mut client = link.bulk.clone();
+            async move { with_timeout(timeout, client.ask(request)).await }
+        };
+        self.call_peers(call).await
+    }
+
+    fn query_timeout(&self, link: &Link) -> Duration {
+        let timeout = self.timers.status_timeout();
+        match link.unreachable_reason(timeout) {
+            Some(_) => UNREACHABLE_TIMEOUT,
+            None => timeout,
+        }
+    }
+
+    async fn call_peers<T, F>(&self, call: impl Fn(Arc<Link>) -> F) -> PeerResponses<T>
     where
-        F: Future<Output = Result<Response<T>, Status>>,
+        F: Future<Output = Result<T, Status>>,
     {
-        let members = self.members();
-        let peers = members.iter().filter(|(id, _)| **id != self.node);
-        let calls = peers.map(|(id, member)| {
-            let response = call_peer(member.clone(), &call);
-            async { (*id, response.await) }
-        });
-        join_all(calls).await.into_iter().collect()
+        let mut responses = PeerResponses::new();
+        let mut calls = Vec::new();
+        for (&id, member) in self.members().iter() {
+            if let Some(link) = &member.link {
+                let response = call(link.clone());
+                calls.push(async move { (id, response.await) });
+            } else if id != self.node {
+                let error = Status::unavailable(format!("invalid address {}", member.address));
+                responses.insert(id, Err(error));
+            }
+        }
+
+        responses.extend(join_all(calls).await);
+        responses
     }
 }
 
 /// The response or error from each peer.
 pub(crate) type PeerResponses<T> = BTreeMap<NodeId, Result<T, Status>>;
 
-async fn status(mut client: Client) -> Result<Response<proto::StatusReply>, Status> {
-    client.status(proto::StatusRequest {}).await
+/// Fetches a peer's status and records it on the link.
+async fn status(link: &Link, timeout: Duration) -> Result<proto::StatusReply, Status> {
+    let mut client = link.control.clone();
+    let reply = link.measure(timeout, client.status(proto::StatusRequest {})).await?;
+
+    let mut observed = lock(&link.observed);
+    observed.record_sync_time(reply.sync_micros);
+    observed.is_disk_low = reply.disk_low;
+    observed.unreachable.clone_from(&reply.unreachable);
+    Ok(reply)
 }
 
-async fn call_peer<T, F>(member: MemberInfo, call: impl FnOnce(Client) -> F) -> Result<T, Status>
-where
-    F: Future<Output = Result<Response<T>, Status>>,
-{
-    let Some(client) = member.client else {
-        return Err(Status::unavailable(format!("invalid address {}", member.address)));
-    };
-    match tokio::time::timeout(STATUS_TIMEOUT, call(client)).await {
-        Ok(response) => Ok(response?.into_inner()),
-        Err(_) => {
-            let message = format!("no response within {} ms", STATUS_TIMEOUT.as_millis());
-            Err(Status::deadline_exceeded(message))
-        }
-    }
+/// Returns whether `nodes` include a majority of the voters, or of both sets of voters during a
+/// membership change.
+pub(super) fn is_quorum(config: &MembershipConfig, nodes: &BTreeSet<NodeId>) -> bool {
+    let is_majority =
+        |voters: &BTreeSet<NodeId>| voters.intersection(nodes).count() > voters.len() / 2;
+    config.get_joint_config().iter().all(is_majority)
 }
 
 /// A task that keeps the member view in sync with the log.
 pub(crate) struct MembershipWatcher {
-    transport: Transport,
-    cluster: ClusterId,
+    links: Arc<Links>,
     members: watch::Sender<Arc<Members>>,
 }
 
 impl MembershipWatcher {
     /// Creates a view that uses the static list until the log is initialized.
     pub(crate) fn new(
-        transport: Transport,
-        cluster: ClusterId,
+        links: Arc<Links>,
+        timers: Timers,
     ) -> Result<(Self, Membership), BootstrapError> {
+        let node = links.transport.node;
         let mut configured = Members::new();
-        for (id, address) in &transport.members {
-            let client = match *id == transport.node {
-                true => None,
-                false => Some(transport.client(*id, address, Some(cluster)).map_err(|error| {
-                    let (peer, address, message) = (*id, address.clone(), error.to_string());
-                    BootstrapError::Address { peer, address, reason: message }
-                })?),
-            };
-            configured.insert(*id, MemberInfo { address: address.clone(), is_voter: true, client });
+        for (id, address) in &links.transport.members {
+            let mut member = MemberInfo { address: address.clone(), is_voter: true, link: None };
+            if *id != node {
+                let link = links.get(*id, address).map_err(|error| BootstrapError::Address {
+                    peer: *id,
+                    address: address.clone(),
+                    reason: error.to_string(),
+                })?;
+                member.link = Some(link);
+            }
+            configured.insert(*id, member);
         }
-        let node = transport.node;
+
         let (sender, members) = watch::channel(Arc::new(configured));
-        Ok((Self { transport, cluster, members: sender }, Membership { node, members }))
+        Ok((Self { links, members: sender }, Membership { node, timers, members }))
     }
 
     /// Runs until the store or Raft stops.
@@ -162,10 +215,18 @@ impl MembershipWatcher {
         let members: Members = config
             .nodes()
             .map(|(id, peer)| {
-                let address = self.transport.members.get(id).unwrap_or(&peer.address);
-                (*id, self.member_info(*id, address, voters.contains(id), previous.get(id)))
+                let address = self.links.address(*id, &peer.address);
+                let member = MemberInfo {
+                    address: address.to_owned(),
+                    is_voter: voters.contains(id),
+                    link: self.link(*id, address),
+                };
+                (*id, member)
             })
             .collect();
+        for removed in previous.keys().filter(|id| !members.contains_key(id)) {
+            self.links.remove(*removed);
+        }
         let same = |(a, b): ((&NodeId, &MemberInfo), (&NodeId, &MemberInfo))| {
             a.0 == b.0 && a.1.address == b.1.address && a.1.is_voter == b.1.is_voter
         };
@@ -175,33 +236,22 @@ impl MembershipWatcher {
         }
     }
 
-    /// Builds a member entry, reusing the existing client if the address is unchanged.
-    fn member_info(
-        &self,
-        id: NodeId,
-        address: &str,
-        is_voter: bool,
-        previous: Option<&MemberInfo>,
-    ) -> MemberInfo {
-        let existing = previous.filter(|previous| previous.address == address);
-        let client = match existing {
-            Some(existing) => existing.client.clone(),
-            None if id == self.transport.node => None,
-            None => match self.transport.client(id, address, Some(self.cluster)) {
-                Ok(client) => Some(client),
-                Err(error) => {
-                    tracing::error!(id, address, %error, "invalid member address");
-                    None
-                }
-            },
-        };
-        MemberInfo { address: address.to_owned(), is_voter, client }
+    fn link(&self, id: NodeId, address: &str) -> Option<Arc<Link>> {
+        if id == self.links.transport.node {
+            return None;
+        }
+        let link = self.links.get(id, address);
+        link.inspect_err(|error| tracing::error!(id, address, %error, "invalid member address"))
+            .ok()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use higuma_model::ClusterId;
+
     use super::*;
+    use crate::raft::network::Transport;
     use crate::raft::types::Peer;
 
     fn config(voters: &[u64], members: &[(u64, &str)]) -> MembershipConfig {
@@ -217,7 +267,8 @@ mod tests {
         let configured = [(1, "127.0.0.1:1"), (2, "127.0.0.1:22")];
         let members = configured.map(|(id, address)| (id, address.to_owned())).into();
         let transport = Transport { node: 1, members, has_listener: true, tls: None };
-        let (watcher, membership) = MembershipWatcher::new(transport, ClusterId(7)).unwrap();
+        let links = Arc::new(Links::new(transport, ClusterId(7)));
+        let (watcher, membership) = MembershipWatcher::new(links, Timers::default()).unwrap();
         watcher.update(&MembershipConfig::default());
         assert!(
             membership.client(2).is_some() && membership.client(1).is_none(),

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::mem;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,35 +25,37 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
 
+use super::link::{Link, Links};
+use super::log_storage::LogReader;
 use super::replication::{self, AppendResult};
 use super::revocation::Revocations;
 use super::state_machine::SnapshotData;
 use super::tls::PeerConnector;
-use super::types::{NodeId, Peer, Types};
+use super::types::{LogId, NodeId, Peer, Types};
 use crate::host;
 use crate::options::{MemberNames, Tls};
 use crate::proto;
 use crate::proto::raft_client::RaftClient;
+use crate::store::lock;
 
 /// Maximum peer message size. Appends are limited to about 2 MiB or one entry when read from the
 /// log, so this leaves ample headroom while bounding memory.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 72 << 20;
 
-/// Connection timeout, well below the election timeout so that a failed member does not delay the
-/// others.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+/// Timeout for name resolution and the TCP and TLS handshakes. It allows for a lost SYN on a WAN.
+/// Each peer has its own connections, so a failed member delays no other.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Keepalive interval. A connection that misses a ping is reestablished. After a partition, TCP
 /// alone could wait up to two minutes before retransmitting.
 pub const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Keepalive timeout. Even a busy member responds sooner, since connection tasks do no disk I/O.
-pub const PING_TIMEOUT: Duration = Duration::from_secs(2);
+pub const PING_TIMEOUT: Duration = Duration::from_secs(3);
+/// Keepalive timeout during a snapshot transfer, whose data can delay a ping on a slow link.
+const SNAPSHOT_PING_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Retry delay for an unreachable member, kept short so that it catches up promptly.
 const BACKOFF: Duration = Duration::from_millis(100);
-
-/// Consecutive missed heartbeats before logging a warning. A busy machine misses one or two.
-const MISSED_HEARTBEAT_THRESHOLD: u32 = 5;
 
 pub(crate) const CLUSTER_KEY: &str = "higuma-cluster";
 pub(crate) const FROM_KEY: &str = "higuma-from";
@@ -128,11 +128,21 @@ impl Transport {
         address: &str,
         cluster: Option<ClusterId>,
     ) -> Result<Client, tonic::transport::Error> {
+        self.client_with_ping_timeout(to, address, cluster, PING_TIMEOUT)
+    }
+
+    fn client_with_ping_timeout(
+        &self,
+        to: NodeId,
+        address: &str,
+        cluster: Option<ClusterId>,
+        ping_timeout: Duration,
+    ) -> Result<Client, tonic::transport::Error> {
         // tonic rejects `https` with a custom TLS connector, so only the origin uses that scheme.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_TIMEOUT)
+            .keep_alive_timeout(ping_timeout)
             .keep_alive_while_idle(true)
             .tcp_nodelay(true);
         let channel = match self.tls.clone() {
@@ -159,45 +169,55 @@ impl Transport {
 
 /// The connection factory for a bootstrapped cluster.
 pub(crate) struct Network {
-    pub(crate) transport: Transport,
-    pub(crate) cluster: ClusterId,
+    pub(crate) links: Arc<Links>,
+    pub(crate) log: LogReader,
 }
 
 impl RaftNetworkFactory<Types> for Network {
     type Network = PeerConnection;
 
     async fn new_client(&mut self, target: NodeId, peer: &Peer) -> PeerConnection {
-        // Prefer the configured address. The log has the address from bootstrap, and the member may
-        // have moved since.
-        let address = self.transport.members.get(&target).unwrap_or(&peer.address);
-        let client = self.transport.client(target, address, Some(self.cluster));
-        let client = client.map_err(|error| format!("{address}: {error}"));
+        let address = self.links.address(target, &peer.address);
+        let link = self.links.get(target, address);
+        let link = link.map_err(|error| format!("{address}: {error}"));
         PeerConnection {
-            from: self.transport.node,
+            from: self.links.transport.node,
             to: target,
-            client,
+            client: link.clone().map(|link| link.control.clone()),
+            link,
+            log: self.log.clone(),
             use_streaming: true,
-            missed_heartbeats: 0,
         }
     }
 
-    /// Creates a separate connection with unary RPCs, so each heartbeat has a deadline and never
-    /// queues behind entries.
     async fn new_heartbeat_client(&mut self, target: NodeId, peer: &Peer) -> PeerConnection {
         PeerConnection { use_streaming: false, ..self.new_client(target, peer).await }
     }
+
+    /// Opens a separate connection, so that nothing queues behind a file transfer.
+    async fn new_snapshot_client(&mut self, target: NodeId, peer: &Peer) -> PeerConnection {
+        let address = self.links.address(target, &peer.address);
+        let client = self.links.transport.client_with_ping_timeout(
+            target,
+            address,
+            Some(self.links.cluster),
+            SNAPSHOT_PING_TIMEOUT,
+        );
+        let client = client.map_err(|error| format!("{address}: {error}"));
+        PeerConnection { client, ..self.new_client(target, peer).await }
+    }
 }
 
-/// A connection to one member. openraft opens a separate one for snapshots, so heartbeats never
-/// queue behind a file transfer.
+/// openraft's handle to one member.
 pub(crate) struct PeerConnection {
     pub(super) from: NodeId,
     pub(super) to: NodeId,
+    /// The client for everything except append streams.
     pub(super) client: Result<Client, String>,
+    pub(super) link: Result<Arc<Link>, String>,
+    log: LogReader,
     /// Whether appends use a stream. False if the member does not support streaming.
     use_streaming: bool,
-    /// Consecutive unary appends that received no response.
-    missed_heartbeats: u32,
 }
 
 impl PeerConnection {
@@ -212,7 +232,7 @@ impl PeerConnection {
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
         let client = self.client.clone().map_err(Unreachable::from_string)?;
-        let timeout = option.soft_ttl();
+        let timeout = option.hard_ttl();
         match tokio::time::timeout(timeout, call(client)).await {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
             Ok(Err(status)) => Err(rpc_error(&status)),
@@ -220,22 +240,24 @@ impl PeerConnection {
         }
     }
 
-    /// Logs once when a member stops responding to heartbeats and once when it recovers.
-    fn record_heartbeat(&mut self, error: Option<&RPCError<Types>>) {
-        match error {
-            Some(error) => {
-                self.missed_heartbeats = self.missed_heartbeats.saturating_add(1);
-                if self.missed_heartbeats == MISSED_HEARTBEAT_THRESHOLD {
-                    tracing::warn!(node = self.to, %error, "member is not responding to \
-                        heartbeats");
-                }
-            }
-            None => {
-                if mem::take(&mut self.missed_heartbeats) >= MISSED_HEARTBEAT_THRESHOLD {
-                    tracing::info!(node = self.to, "member is responding to heartbeats again");
-                }
-            }
+    /// Returns the last entry of `append` if the member's vote showed that it already has it.
+    ///
+    /// A new leader finds the end of each follower's log by binary search, which would add about ten
+    /// round trips to a failover. The skipped entries are from earlier terms, so they commit only
+    /// with a later entry that the member does acknowledge.
+    fn already_replicated(&self, append: &AppendEntriesRequest<Types>) -> Option<LogId> {
+        let last = append.entries.last()?.log_id;
+        let mut observed = lock(&self.link.as_ref().ok()?.observed);
+
+        // Once the search has passed this entry, only the member's responses count.
+        let known = observed.last_entry_at_vote.take()?;
+        let is_earlier_term = known.leader_id.term < append.vote.leader_id.term;
+        if last.index > known.index || !is_earlier_term || !self.log.contains(known) {
+            return None;
         }
+
+        observed.last_entry_at_vote = Some(known);
+        Some(last)
     }
 
     async fn request_vote(
@@ -254,6 +276,11 @@ impl PeerConnection {
             .call(RPCTypes::Vote, option, |mut client| async move { client.vote(request).await })
             .await?;
         let vote = reply.vote.ok_or_else(|| malformed("vote reply"))?;
+        if let Ok(link) = &self.link {
+            // Granting a vote syncs the log.
+            let durable = reply.last.filter(|_| reply.granted && !pre_vote);
+            lock(&link.observed).last_entry_at_vote = durable.map(Into::into);
+        }
         Ok(VoteResponse {
             vote: vote.into(),
             vote_granted: reply.granted,
@@ -287,9 +314,7 @@ impl RaftNetworkV2<Types> for PeerConnection {
             .call(RPCTypes::AppendEntries, &option, |mut client| async move {
                 client.append(request).await
             })
-            .await;
-        self.record_heartbeat(reply.as_ref().err());
-        let reply = reply?;
+            .await?;
         Ok(match reply.result.ok_or_else(|| malformed("append reply"))? {
             Wire::Success(_) => AppendEntriesResponse::Success,
             Wire::Partial(partial) => {
@@ -302,7 +327,7 @@ impl RaftNetworkV2<Types> for PeerConnection {
 
     fn stream_append<'s, S>(
         &'s mut self,
-        input: S,
+        mut input: S,
         option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<Types>>>
     where
@@ -313,11 +338,14 @@ impl RaftNetworkV2<Types> for PeerConnection {
         }
         // After a failure openraft delays the first append, so do not connect until it arrives.
         let responses = stream::once(async move {
-            let mut input = input.peekable();
-            if Pin::new(&mut input).peek().await.is_none() {
+            let Some(first) = input.next().await else {
                 return stream::empty().boxed();
+            };
+            if let Some(last) = self.already_replicated(&first) {
+                return stream::iter([Ok(Ok(Some(last)))]).boxed();
             }
-            let opened = self.open_append_stream(input).await.and_then(|opened| {
+
+            let opened = self.open_append_stream(first, input).await.and_then(|opened| {
                 self.use_streaming = opened.is_some();
                 let reason = || format!("node {} does not support append streams", self.to);
                 opened.ok_or_else(|| NetworkError::from_string(reason()).into())

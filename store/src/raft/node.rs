@@ -1,5 +1,6 @@
 //! A running Raft node: proposals, reads and status.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -8,7 +9,6 @@ use futures::future::BoxFuture;
 use futures::future::{self, FutureExt as _};
 use futures::stream::{self, Stream, StreamExt as _};
 use higuma_model::{ClusterId, Outcome};
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal};
 use openraft::raft::WriteResult;
@@ -18,8 +18,13 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::disk_monitor::DiskStatus;
+use super::election::Elections;
 use super::forwarding::{Forwarder, ForwarderHandle};
+use super::health::PendingEntry;
+use super::heartbeat::Heartbeats;
 use super::inflight::{InflightLimit, InflightPermit};
+use super::log_counters::LogCounters;
+use super::log_storage::LogReader;
 use super::log_writer::FatalSignal;
 use super::membership::Membership;
 use super::network::Transport;
@@ -27,7 +32,8 @@ use super::read_index::{self, ReadBatcher, ReadIndexError, ReadIndexResult};
 use super::state_machine::{AppliedState, SnapshotFiles, StateMachine};
 use super::types::{Command, NodeId, Types};
 use crate::history::History;
-use crate::options::Mutant;
+use crate::latency::micros;
+use crate::options::{Mutant, Timers};
 use crate::upgrade::SupportedVersions;
 use crate::{codec, proto};
 
@@ -88,8 +94,14 @@ pub(crate) struct RaftNode {
     pub(super) fatal: FatalSignal,
     pub(crate) cluster: ClusterId,
     pub(crate) applied: watch::Receiver<AppliedState>,
-    /// Time without a quorum acknowledgment after which the leader rejects proposals.
-    pub(crate) quorum_timeout: Duration,
+    pub(crate) timers: Timers,
+    pub(super) started: Instant,
+    pub(super) log: LogReader,
+    pub(super) log_counters: Arc<LogCounters>,
+    pub(super) heartbeats: Arc<Heartbeats>,
+    pub(crate) elections: Arc<Elections>,
+    /// On the leader, the oldest known entry that each member has not synced.
+    pub(super) pending_entries: std::sync::Mutex<BTreeMap<NodeId, PendingEntry>>,
     pub(crate) files: Arc<SnapshotFiles>,
     pub(crate) membership: Membership,
     pub(crate) forwarder: ForwarderHandle,
@@ -99,11 +111,11 @@ pub(crate) struct RaftNode {
     pub(crate) history: History,
     /// The cluster versions supported by this binary, or by the release it emulates.
     pub(crate) supported_versions: SupportedVersions,
-    /// Serializes adding a member and upgrading the cluster version, since each depends on state
-    /// that the other changes.
+    /// Serializes membership changes and cluster version upgrades, since each depends on state
+    /// that the others change.
     pub(super) reconfig_lock: Mutex<()>,
     /// The latest disk space status.
-    disk_status: watch::Receiver<DiskStatus>,
+    pub(super) disk_status: watch::Receiver<DiskStatus>,
     inflight: InflightLimit,
     /// Read batchers for when this node is the leader and when it is a follower.
     leader_reads: ReadBatcher,
@@ -120,52 +132,87 @@ pub(crate) type QueryHandler = Box<dyn Fn(&[u8]) -> Bytes + Send + Sync>;
 /// Like [`QueryHandler`], but it may wait.
 pub(crate) type CallHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
+/// The components from which a [`RaftNode`] is assembled.
+pub(crate) struct NodeParts {
+    pub(crate) raft: Raft,
+    pub(crate) cluster: ClusterId,
+    pub(crate) timers: Timers,
+    pub(crate) supported_versions: SupportedVersions,
+    pub(crate) mutant: Option<Mutant>,
+    pub(crate) fatal: FatalSignal,
+    pub(crate) applied: watch::Receiver<AppliedState>,
+    pub(crate) disk_status: watch::Receiver<DiskStatus>,
+    pub(crate) log: LogReader,
+    pub(crate) log_counters: Arc<LogCounters>,
+    pub(crate) files: Arc<SnapshotFiles>,
+    pub(crate) history: History,
+    pub(crate) membership: Membership,
+    pub(crate) elections: Arc<Elections>,
+    pub(crate) transport: Transport,
+}
+
 impl RaftNode {
     /// Creates the node and spawns its background tasks, which run until `stop` is cancelled.
-    pub(crate) fn new(
-        (raft, fatal, quorum_timeout): (Raft, FatalSignal, Duration),
-        (cluster, supported_versions): (ClusterId, SupportedVersions),
-        (applied, disk_status): (watch::Receiver<AppliedState>, watch::Receiver<DiskStatus>),
-        (files, history, membership, transport): (
-            Arc<SnapshotFiles>,
-            History,
-            Membership,
-            Transport,
-        ),
-        (stop, tasks): (&CancellationToken, &mut JoinSet<()>),
-    ) -> Self {
+    pub(crate) fn new(parts: NodeParts, stop: &CancellationToken, tasks: &mut JoinSet<()>) -> Self {
+        let NodeParts { raft, membership, timers, .. } = parts;
         let (forwarder, forward_task) = Forwarder::new(raft.clone(), membership.clone());
-        let local = raft.clone();
-        let (leader_reads, leader_task) =
-            ReadBatcher::new(move || read_index::confirm_leadership(local.clone()));
-        let handles = (raft.clone(), membership.clone());
-        let follower_task =
-            move || read_index::fetch_from_leader(handles.0.clone(), handles.1.clone());
-        let (follower_reads, follower_task) = ReadBatcher::new(follower_task);
+        let heartbeats = Arc::new(Heartbeats::new(raft.clone(), membership.clone(), timers));
+
+        let (leader_reads, leader_task) = ReadBatcher::new({
+            let heartbeats = heartbeats.clone();
+            move || {
+                let heartbeats = heartbeats.clone();
+                async move { heartbeats.confirm_leadership().await }
+            }
+        });
+        let (follower_reads, follower_task) = ReadBatcher::new({
+            let raft = raft.clone();
+            let membership = membership.clone();
+            let timeout = timers.request_timeout();
+            move || read_index::fetch_from_leader(raft.clone(), membership.clone(), timeout)
+        });
+
         for task in [forward_task.run().boxed(), leader_task.boxed(), follower_task.boxed()] {
             let task = stop.clone().run_until_cancelled_owned(task);
             tasks.spawn(task.map(Option::unwrap_or_default));
         }
         Self {
             raft,
-            fatal,
-            cluster,
-            applied,
-            quorum_timeout,
-            files,
+            fatal: parts.fatal,
+            cluster: parts.cluster,
+            applied: parts.applied,
+            timers,
+            started: Instant::now(),
+            log: parts.log,
+            log_counters: parts.log_counters,
+            heartbeats,
+            elections: parts.elections,
+            pending_entries: std::sync::Mutex::default(),
+            files: parts.files,
             membership,
             forwarder,
-            transport,
-            history,
-            supported_versions,
+            transport: parts.transport,
+            history: parts.history,
+            supported_versions: parts.supported_versions,
             reconfig_lock: Mutex::new(()),
             leader_reads,
             follower_reads,
-            disk_status,
+            disk_status: parts.disk_status,
             inflight: InflightLimit::new(),
             query_handler: OnceLock::new(),
             call_handler: OnceLock::new(),
-            mutant: None,
+            mutant: parts.mutant,
+        }
+    }
+
+    /// Runs heartbeats, elections and probes until `stop` is cancelled. A panic is fatal, because
+    /// the node could no longer lead or notice that its leader has failed.
+    pub(crate) async fn run_timers(node: Arc<OnceLock<Self>>, stop: CancellationToken) {
+        let Some(node) = node.get() else { return };
+        let timers = future::join3(node.run_heartbeats(), node.elections.run(), node.run_probes());
+        let timers = std::panic::AssertUnwindSafe(timers).catch_unwind();
+        if stop.run_until_cancelled(timers).await.is_some() {
+            node.fatal.raise("Raft's timers have stopped; restart this node");
         }
     }
 
@@ -180,15 +227,6 @@ impl RaftNode {
     /// Returns whether the log has been initialized.
     pub(crate) async fn is_initialized(&self) -> Result<bool, Fatal<Types>> {
         self.raft.is_initialized().await
-    }
-
-    /// Returns whether the last quorum acknowledgment is older than the quorum timeout.
-    fn has_lost_quorum(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let voters = metrics.membership_config.membership().voter_ids().count();
-        let acked = metrics.last_quorum_acked.as_ref();
-        voters > 1 && acked.is_some_and(|at| at.elapsed() > self.quorum_timeout)
     }
 
     /// Proposes a command as the leader and waits up to `timeout` for it to be applied locally.
@@ -261,8 +299,9 @@ impl RaftNode {
         if leader != Some(self.node()) {
             return Err(ProposalResult::NotLeader(leader));
         }
-        if self.has_lost_quorum() {
-            return Err(ProposalResult::Busy("the leader cannot reach a majority".to_owned()));
+        // The caller waits as it would for an election, and can report that nothing was changed.
+        if !self.reaches_quorum() {
+            return Err(ProposalResult::NotLeader(None));
         }
         // An undecodable entry would permanently stop every member.
         codec::verify_frame(command).map_err(|error| {
@@ -297,6 +336,8 @@ impl RaftNode {
     }
 
     pub(crate) fn status(&self) -> proto::StatusReply {
+        let health = self.health().map(Into::into);
+        let unreachable = self.membership.unreachable_peers().into_keys().collect();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let applied = self.applied.borrow();
@@ -330,6 +371,9 @@ impl RaftNode {
             secrets_keys: self.files.keys().ids().map(|key| key.0).collect(),
             former_secrets_in_log: is_stale(purged_index + 1),
             former_secrets_in_snapshots: self.files.oldest_index().is_some_and(is_stale),
+            sync_micros: micros(self.log_counters.sync_time()),
+            unreachable,
+            health,
         }
     }
 }

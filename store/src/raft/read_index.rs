@@ -1,28 +1,26 @@
 //! Batched ReadIndex requests for linearizable reads. A quorum check costs the same for any number
-//! of readers, so each round serves all readers that arrived before it started.
+//! of readers, so each round serves all readers that arrived before it started. Rounds overlap,
+//! so a reader waits for one round trip even while another round is in flight.
 
 use std::time::Duration;
 
-use openraft::ReadPolicy;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::raft::linearizable_read::LinearizerOption;
 use tokio::sync::{mpsc, oneshot};
 
 use super::forwarding::while_leading;
 use super::membership::Membership;
 use super::node::Raft;
+use super::pipeline::Pacer;
 use super::types::NodeId;
 use crate::proto;
 
 /// Capacity of the queue for the next round. Further readers wait for space.
 const MAX_QUEUED_READS: usize = 1024;
 
-/// Timeout for confirming leadership with a quorum.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The confirmation timeout plus a round trip to the leader.
-const RPC_TIMEOUT: Duration = Duration::from_millis(1250);
+/// Maximum concurrent rounds, enough to keep starting them throughout a round trip of 300 ms.
+const MAX_INFLIGHT_ROUNDS: usize = 64;
 
 /// An error obtaining a read index.
 #[derive(Debug, Clone)]
@@ -46,13 +44,30 @@ impl ReadBatcher {
         let (sender, mut receiver) =
             mpsc::channel::<oneshot::Sender<ReadIndexResult>>(MAX_QUEUED_READS);
         let task = async move {
-            let mut readers = Vec::new();
-            while receiver.recv_many(&mut readers, MAX_QUEUED_READS).await > 0 {
-                let index = fetch().await;
-                for reader in readers.drain(..) {
-                    // The reader may have been cancelled.
-                    let _ = reader.send(index.clone());
+            let mut pacer = Pacer::new(MAX_INFLIGHT_ROUNDS);
+            let mut rounds = FuturesUnordered::new();
+            loop {
+                let in_flight = rounds.len();
+                let mut readers = Vec::new();
+                let receive = async {
+                    pacer.ready(in_flight).await;
+                    receiver.recv_many(&mut readers, MAX_QUEUED_READS).await
+                };
+                tokio::select! {
+                    biased;
+                    Some(()) = rounds.next() => continue,
+                    count = receive => if count == 0 { return },
                 }
+
+                pacer.record_sent();
+                let round = fetch();
+                rounds.push(async move {
+                    let index = round.await;
+                    for reader in readers {
+                        // The reader may have been cancelled.
+                        let _ = reader.send(index.clone());
+                    }
+                });
             }
         };
         (Self(sender), task)
@@ -74,26 +89,18 @@ impl ReadBatcher {
     }
 }
 
-/// Confirms this node's leadership with a quorum and returns the read index.
-pub(crate) async fn confirm_leadership(raft: Raft) -> ReadIndexResult {
-    let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(CONFIRM_TIMEOUT);
-    match raft.get_read_linearizer(option).await {
-        Ok(linearizer) => Ok(linearizer.read_log_id().index()),
-        Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-            Err(ReadIndexError::NotLeader(forward.leader_id))
-        }
-        Err(error) => Err(ReadIndexError::Unavailable(error.to_string())),
-    }
-}
-
 /// Requests a read index from the current leader.
-pub(crate) async fn fetch_from_leader(raft: Raft, membership: Membership) -> ReadIndexResult {
+pub(crate) async fn fetch_from_leader(
+    raft: Raft,
+    membership: Membership,
+    timeout: Duration,
+) -> ReadIndexResult {
     use proto::read_index_reply::Result as Wire;
     let leader = raft.server_metrics().borrow_watched().current_leader;
-    let target = leader.and_then(|leader| Some((leader, membership.client(leader)?)));
+    let target = leader.and_then(|leader| Some((leader, membership.control_client(leader)?)));
     let Some((leader, mut client)) = target else { return Err(ReadIndexError::NotLeader(None)) };
     let request = client.read_index(proto::ReadIndexRequest {});
-    let request = tokio::time::timeout(RPC_TIMEOUT, while_leading(&raft, leader, request));
+    let request = tokio::time::timeout(timeout, while_leading(&raft, leader, request));
     match request.await.unwrap_or_else(|_| Err(format!("node {leader} did not respond"))) {
         Ok(Ok(reply)) => match reply.into_inner().result {
             Some(Wire::Index(index)) => Ok(index),

@@ -3,19 +3,24 @@
 //!
 //! Changing the voters uses joint consensus: one entry with both configurations, then one with the
 //! new configuration. If the leader fails in between, the next leader finishes the change.
+//!
+//! Changes run one at a time, and each is appended only if the membership that it was checked
+//! against is still the latest.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::sync::Arc;
 
 use openraft::ChangeMembers;
+use openraft::alias::StoredMembershipOf;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::raft::Precondition;
+use tokio::sync::MutexGuard;
 
 use super::admin::{AdminOutcome, MAX_LAG, not_a_member};
-use super::network::Transport;
 use super::node::{Raft, RaftNode};
 use super::read_index::ReadIndexError;
-use super::types::{LogId, MembershipConfig, NodeId, Peer};
+use super::types::{LogId, NodeId, Peer, Types};
 use crate::codec::cluster_bytes;
 use crate::options::Mutant;
 use crate::proto;
@@ -26,19 +31,13 @@ use crate::upgrade::SupportedVersions;
 /// more than seven voters only slow down writes.
 const MAX_MEMBERS: usize = 9;
 
-/// Timeout for confirming leadership.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Timeout for committing a change, which takes two entries.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Timeout for an RPC to a joining node, which syncs at most one small file.
-const RPC_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// A DNS name of at most 253 bytes, plus a port.
 const MAX_ADDRESS_BYTES: usize = 260;
 
 type Change = ChangeMembers<NodeId, Peer>;
+
+/// A membership and the ID of its log entry.
+type StoredMembership = Arc<StoredMembershipOf<Types>>;
 
 impl RaftNode {
     /// Adds a node that is waiting to join as a non-voting learner.
@@ -61,8 +60,9 @@ impl RaftNode {
                 self.node()
             )));
         }
-        let _guard = self.reconfig_lock.lock().await;
-        let membership = self.confirmed_membership().await?;
+        let _guard = self.lock_membership().await?;
+        let checked = self.confirmed_membership().await?;
+        let membership = checked.membership();
         match membership.get_node(&id) {
             Some(peer) if peer.address == *address => return Ok(AdminOutcome::Done(id)),
             Some(peer) => {
@@ -94,9 +94,17 @@ impl RaftNode {
                 "a cluster has at most {MAX_MEMBERS} nodes: remove one first"
             )));
         }
-        self.prepare_learner(id, address).await.map_err(AdminOutcome::Rejected)?;
+        let prepare = self.prepare_learner(id, address);
+        let Ok(prepared) = tokio::time::timeout(self.timers.request_timeout(), prepare).await
+        else {
+            return Err(AdminOutcome::Unavailable(format!(
+                "node {id} did not respond at {address}"
+            )));
+        };
+        prepared.map_err(AdminOutcome::Rejected)?;
+
         let peer = Peer { address: address.clone() };
-        self.change_membership(Change::AddNodes(BTreeMap::from([(id, peer)])), true).await?;
+        self.change_membership(Change::AddNodes(BTreeMap::from([(id, peer)])), &checked).await?;
         tracing::info!(id, address, "learner added");
         Ok(AdminOutcome::Done(id))
     }
@@ -106,18 +114,13 @@ impl RaftNode {
     async fn prepare_learner(&self, id: NodeId, address: &str) -> Result<(), String> {
         let hint =
             format!("start it there with an empty data directory, `--node-id {id}` and `--join`");
-        let links: &Transport = &self.transport;
-        let client = links.client(id, address, None);
+        let client = self.transport.client(id, address, None);
         let mut client = client.map_err(|error| format!("invalid address {address}: {error}"))?;
         let hello = client.hello(proto::HelloRequest { from: self.node() });
-        let hello = match tokio::time::timeout(RPC_TIMEOUT, hello).await {
-            Ok(Ok(hello)) => hello.into_inner(),
-            Ok(Err(status)) => {
-                let reason = status.message();
-                return Err(format!("node {id} is unreachable at {address} ({reason}): {hint}"));
-            }
-            Err(_) => return Err(format!("node {id} is unreachable at {address}: {hint}")),
-        };
+        let hello = hello.await.map_err(|status| {
+            format!("node {id} is unreachable at {address} ({}): {hint}", status.message())
+        })?;
+        let hello = hello.into_inner();
         if hello.node != id {
             return Err(format!("{address} is node {}, not node {id}", hello.node));
         }
@@ -133,12 +136,9 @@ impl RaftNode {
             SupportedVersions::from_wire(hello.oldest_supported, hello.newest_supported);
         supported.check(self.cluster_version()).map_err(|reason| format!("node {id}: {reason}"))?;
         let request = client.form(proto::FormRequest { from: self.node(), cluster: cluster_id });
-        match tokio::time::timeout(RPC_TIMEOUT, request).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(status)) => {
-                Err(format!("node {id} rejected the cluster ID: {}", status.message()))
-            }
-            Err(_) => Err(format!("timed out sending the cluster ID to node {id}: try again")),
+        match request.await {
+            Ok(_) => Ok(()),
+            Err(status) => Err(format!("node {id} rejected the cluster ID: {}", status.message())),
         }
     }
 
@@ -151,7 +151,9 @@ impl RaftNode {
         &self,
         Promotion { id, replaces }: Promotion,
     ) -> Result<AdminOutcome, AdminOutcome> {
-        let membership = self.confirmed_membership().await?;
+        let _guard = self.lock_membership().await?;
+        let checked = self.confirmed_membership().await?;
+        let membership = checked.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let outgoing = membership.get_node(&replaces).map(|_| replaces);
         if membership.get_node(&id).is_none() {
@@ -166,11 +168,15 @@ impl RaftNode {
         }
         let unreachable = self.unreachable_members().await;
         if let Some(reason) = unreachable.get(&id) {
-            return Err(AdminOutcome::Rejected(format!("node {id} is unreachable ({reason})")));
+            return Err(AdminOutcome::Unavailable(format!("node {id} cannot vote yet ({reason})")));
         }
-        let lag = self.replication_lag(id);
+        let Some(lag) = self.replication_lag(id) else {
+            return Err(AdminOutcome::Unavailable(format!(
+                "node {id} has not received the log yet"
+            )));
+        };
         if lag > MAX_LAG {
-            return Err(AdminOutcome::Rejected(format!(
+            return Err(AdminOutcome::Unavailable(format!(
                 "node {id} is {lag} entries behind: it can be promoted once it has caught up"
             )));
         }
@@ -184,7 +190,7 @@ impl RaftNode {
         }
         let mut changes = vec![Change::AddVoterIds(BTreeSet::from([id]))];
         changes.extend(outgoing.map(|outgoing| removal(outgoing, &voters)));
-        self.change_membership(Change::Batch(changes), false).await?;
+        self.change_membership(Change::Batch(changes), &checked).await?;
         tracing::info!(id, replaces, "learner promoted");
         Ok(AdminOutcome::Done(id))
     }
@@ -195,7 +201,9 @@ impl RaftNode {
     }
 
     async fn try_remove(&self, id: NodeId) -> Result<AdminOutcome, AdminOutcome> {
-        let membership = self.confirmed_membership().await?;
+        let _guard = self.lock_membership().await?;
+        let checked = self.confirmed_membership().await?;
+        let membership = checked.membership();
         if membership.get_node(&id).is_none() {
             let member_ids = membership.nodes().map(|(id, _)| id);
             return Err(AdminOutcome::Rejected(not_a_member(id, member_ids)));
@@ -215,32 +223,34 @@ impl RaftNode {
         if id == self.node() {
             return Err(self.transfer(None).await.into_redirect());
         }
-        self.change_membership(removal(id, &voters), false).await?;
+        self.change_membership(removal(id, &voters), &checked).await?;
         tracing::info!(id, "member removed");
         Ok(AdminOutcome::Done(id))
     }
 
+    /// Waits for other changes to finish.
+    async fn lock_membership(&self) -> Result<MutexGuard<'_, ()>, AdminOutcome> {
+        let guard = tokio::time::timeout(self.timers.leader_timeout(), self.reconfig_lock.lock());
+        guard.await.map_err(|_| change_in_progress())
+    }
+
     /// Returns the membership once it is confirmed by a quorum, applied locally and not changing.
-    pub(super) async fn confirmed_membership(&self) -> Result<MembershipConfig, AdminOutcome> {
-        let index =
-            self.confirm_leadership(CONFIRM_TIMEOUT).await.map_err(|error| match error {
-                ReadIndexError::NotLeader(leader) => AdminOutcome::NotLeader(leader),
-                ReadIndexError::Unavailable(reason) => {
-                    AdminOutcome::Rejected(format!("no quorum: {reason}"))
-                }
-            })?;
-        if !self.wait_applied(index, CONFIRM_TIMEOUT).await {
-            return Err(AdminOutcome::Rejected(format!(
-                "entry {index} is not applied yet: try again"
-            )));
+    pub(super) async fn confirmed_membership(&self) -> Result<StoredMembership, AdminOutcome> {
+        let timeout = self.timers.leader_timeout();
+        let index = self.confirm_leadership(timeout).await.map_err(|error| match error {
+            ReadIndexError::NotLeader(leader) => AdminOutcome::NotLeader(leader),
+            ReadIndexError::Unavailable(reason) => {
+                AdminOutcome::Unavailable(format!("no quorum: {reason}"))
+            }
+        })?;
+        if !self.wait_applied(index, timeout).await {
+            return Err(AdminOutcome::Unavailable(format!("entry {index} is not applied yet")));
         }
-        self.wait_for_stable_membership().await.ok_or_else(|| {
-            AdminOutcome::Rejected("another membership change is in progress: try again".into())
-        })
+        self.wait_for_stable_membership().await.ok_or_else(change_in_progress)
     }
 
     /// Waits until no membership change, such as a leader's address update, is in progress.
-    async fn wait_for_stable_membership(&self) -> Option<MembershipConfig> {
+    async fn wait_for_stable_membership(&self) -> Option<StoredMembership> {
         let mut metrics = self.raft.server_metrics();
         let stable = async {
             loop {
@@ -249,54 +259,91 @@ impl RaftNode {
                 if current.membership_config == committed
                     && committed.membership().get_joint_config().len() < 2
                 {
-                    return Some(committed.membership().clone());
+                    return Some(committed);
                 }
                 metrics.changed().await.ok()?;
             }
         };
-        tokio::time::timeout(CONFIRM_TIMEOUT, stable).await.ok()?
+        tokio::time::timeout(self.timers.leader_timeout(), stable).await.ok()?
     }
 
-    /// Returns the unreachable members and their errors.
+    /// Returns the members that do not respond or do not sync entries, each with the reason.
     async fn unreachable_members(&self) -> BTreeMap<NodeId, String> {
-        let statuses = self.membership.peer_statuses().await.into_iter();
-        statuses.filter_map(|(id, status)| Some((id, status.err()?.message().to_owned()))).collect()
+        let mut unreachable = BTreeMap::new();
+        for (id, status) in self.membership.probe_peers().await {
+            if let Err(status) = status {
+                unreachable.insert(id, status.message().to_owned());
+            }
+        }
+        for id in self.membership.members().keys() {
+            if let Some(problem) = self.replication_problem(*id) {
+                unreachable.entry(*id).or_insert(problem);
+            }
+        }
+        unreachable
     }
 
-    /// Returns the number of entries not yet replicated to a member.
-    fn replication_lag(&self, id: NodeId) -> u64 {
+    /// Returns the number of entries not yet replicated to a member, or `None` if it has none.
+    fn replication_lag(&self, id: NodeId) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index.unwrap_or_default();
         let matched = metrics.replication.as_ref().and_then(|all| all.get(&id)?.as_ref());
-        matched.map_or(last, |matched: &LogId| last.saturating_sub(matched.index))
+        Some(last.saturating_sub(matched?.index))
     }
 
-    async fn change_membership(&self, change: Change, retain: bool) -> Result<(), AdminOutcome> {
-        let attempt = async {
-            let first = self.raft.change_membership(change.clone(), retain).await;
-            let Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                ChangeMembershipError::InProgress(_),
-            ))) = first
-            else {
-                return first;
-            };
-            self.wait_for_stable_membership().await;
-            self.raft.change_membership(change, retain).await
+    /// Commits a change, unless the membership is no longer the one that was `checked`.
+    async fn change_membership(
+        &self,
+        change: Change,
+        checked: &StoredMembership,
+    ) -> Result<(), AdminOutcome> {
+        let timeout = self.timers.request_timeout();
+        let commit = commit_change(&self.raft, change, *checked.log_id());
+        let Ok(result) = tokio::time::timeout(timeout, commit).await else {
+            let reason = format!("not committed within {} s", timeout.as_secs());
+            return Err(AdminOutcome::Unknown(reason));
         };
-        match tokio::time::timeout(CHANGE_TIMEOUT, attempt).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
-                Err(AdminOutcome::NotLeader(forward.leader_id))
-            }
-            Ok(Err(RaftError::APIError(error))) => Err(AdminOutcome::Rejected(error.to_string())),
-            Ok(Err(error)) => Err(AdminOutcome::Unknown(error.to_string())),
-            Err(_) => Err(AdminOutcome::Unknown(format!(
-                "not committed within {} s",
-                CHANGE_TIMEOUT.as_secs()
-            ))),
+        let Err(error) = result else { return Ok(()) };
+
+        // If only the second entry failed, the next leader finishes the change.
+        let current = self.raft.server_metrics().borrow_watched().membership_config.clone();
+        if current.membership().get_joint_config() != checked.membership().get_joint_config() {
+            return Err(AdminOutcome::Unknown(error.to_string()));
         }
+
+        Err(match error.api_error() {
+            Some(ClientWriteError::ForwardToLeader(forward)) => {
+                AdminOutcome::NotLeader(forward.leader_id)
+            }
+            Some(
+                ClientWriteError::PreconditionFailed(_)
+                | ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)),
+            ) => change_in_progress(),
+            Some(ClientWriteError::ChangeMembershipError(error)) => {
+                AdminOutcome::Rejected(error.to_string())
+            }
+            Some(ClientWriteError::LogEntryDiscarded(_)) | None => {
+                AdminOutcome::Unknown(error.to_string())
+            }
+        })
     }
+}
+
+/// Commits a change if the latest membership is still the one in the entry `based_on`.
+async fn commit_change(
+    raft: &Raft,
+    change: Change,
+    based_on: Option<LogId>,
+) -> Result<(), RaftError<Types, ClientWriteError<Types>>> {
+    let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: based_on };
+    let keep_removed_as_learners = false;
+    raft.change_membership_if(change, keep_removed_as_learners, [unchanged]).await?;
+    Ok(())
+}
+
+fn change_in_progress() -> AdminOutcome {
+    AdminOutcome::Unavailable("another membership change is in progress".to_owned())
 }
 
 impl AdminOutcome {
@@ -361,7 +408,7 @@ pub(super) async fn finish_joint_consensus(raft: &Raft, previous: Option<LogId>)
     if pending.is_some() && pending == previous {
         tracing::warn!("finishing interrupted membership change");
         let noop: Change = ChangeMembers::AddVoterIds(BTreeSet::new());
-        if let Err(error) = raft.change_membership(noop, false).await {
+        if let Err(error) = commit_change(raft, noop, pending).await {
             tracing::warn!(%error, "failed to finish membership change");
         }
     }
@@ -370,18 +417,12 @@ pub(super) async fn finish_joint_consensus(raft: &Raft, previous: Option<LogId>)
 
 /// Records the leader's changed address in the log, where nodes added later learn it.
 pub(super) async fn publish_address(raft: &Raft, leader: NodeId, address: &str) {
-    let moved = {
-        let metrics = raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        let committed = &metrics.committed_membership_config;
-        let recorded = committed.membership().get_node(&leader).map(|peer| &*peer.address);
-        *committed == metrics.membership_config
-            && recorded.is_some_and(|recorded| recorded != address)
-    };
-    if moved {
+    let committed = raft.server_metrics().borrow_watched().committed_membership_config.clone();
+    let recorded = committed.membership().get_node(&leader);
+    if recorded.is_some_and(|recorded| recorded.address != address) {
         let peer = Peer { address: address.to_owned() };
         let change: Change = ChangeMembers::SetNodes(BTreeMap::from([(leader, peer)]));
-        if let Err(error) = raft.change_membership(change, true).await {
+        if let Err(error) = commit_change(raft, change, *committed.log_id()).await {
             tracing::debug!(%error, "failed to publish this node's new address");
         }
     }

@@ -1,97 +1,140 @@
-//! Log replication over one stream per follower. openraft defines the responses and their order;
-//! this module adds timeouts and flow control.
+//! Pipelined log replication over one stream per follower. openraft defines the responses and their
+//! order; this module adds flow control.
+//!
+//! An append has no deadline, because sending it again would not make a slow link or disk faster.
+//! Keepalive pings detect a dead connection.
+//!
+//! With pipelining, openraft can credit a response to a later append than the one it answers. Its
+//! acknowledgment times must therefore never confirm a read; the `heartbeat` module does that.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::collections::VecDeque;
 
 use futures::{Stream, StreamExt as _, future, stream};
 use openraft::base::BoxStream;
-use openraft::errors::{RPCError, Timeout, Unreachable};
-use openraft::network::RPCTypes;
+use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
-use tokio::sync::Semaphore;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::network::{PeerConnection, malformed, rpc_error};
 use super::node::Raft;
-use super::types::{NodeId, Types};
+use super::pipeline::Pacer;
+use super::types::Types;
 use super::wire::{self, MalformedMessage};
 use crate::proto;
 use crate::proto::append_reply::{Partial, Result as Wire};
 
-/// Timeout for opening a stream, including the connection.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Timeout for one append, many times the sync latency of a degraded disk. Keepalive pings detect a
-/// dead host sooner.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum unanswered appends per follower, enough to keep sending throughout a round trip of
+/// 300 ms. HTTP/2 flow control bounds their size.
+const MAX_INFLIGHT_APPENDS: usize = 128;
 
 pub(super) type AppendResult = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
-/// Flow control that allows one in-flight append per follower, until openraft has seen its
-/// response. openraft treats a response as acknowledging every in-flight append whose entries it
-/// covers. With pipelining, a deposed leader could therefore believe it still leads and serve stale
-/// reads.
-#[derive(Debug)]
-struct InFlight {
-    permit: Semaphore,
-    sent: AtomicBool,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum AppendKind {
+    Entries,
+    /// Only advances the commit index. The next entries do not wait for its response.
+    CommitIndex,
 }
 
-/// The response half of a stream. Dropping it also closes the request half.
-struct Replies {
-    messages: Streaming<proto::AppendReply>,
-    in_flight: Arc<InFlight>,
-    /// Whether the previous response was passed to openraft.
-    delivered: bool,
-}
-
-impl Drop for Replies {
-    fn drop(&mut self) {
-        self.in_flight.permit.close();
-    }
+/// Both halves of a stream to a follower.
+struct AppendStream<S> {
+    input: S,
+    /// `None` once the input has ended.
+    requests: Option<mpsc::Sender<proto::AppendRequest>>,
+    replies: Streaming<proto::AppendReply>,
+    in_flight: VecDeque<AppendKind>,
+    pacer: Pacer,
 }
 
 impl PeerConnection {
     /// Opens a stream to the follower. Returns `Ok(None)` if it does not support streaming.
+    /// Otherwise, the result has one item per append and ends after the first failure.
     pub(super) async fn open_append_stream(
         &self,
+        first: AppendEntriesRequest<Types>,
         input: impl Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     ) -> Result<Option<BoxStream<'static, AppendResult>>, RPCError<Types>> {
-        let mut client = self.client.clone().map_err(Unreachable::from_string)?;
-        let in_flight = InFlight { permit: Semaphore::new(1), sent: AtomicBool::new(false) };
-        let in_flight = Arc::new(in_flight);
-        let requests = requests(input, Arc::clone(&in_flight));
-        let (id, target) = (self.from, self.to);
-        match tokio::time::timeout(OPEN_TIMEOUT, client.append_stream(requests)).await {
-            Ok(Ok(replies)) => {
-                let messages = replies.into_inner();
-                let replies = Replies { messages, in_flight, delivered: false };
-                Ok(Some(responses(replies, (id, target)).boxed()))
-            }
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Ok(None),
-            Ok(Err(status)) => Err(rpc_error(&status)),
-            Err(_) => {
-                let action = RPCTypes::AppendEntries;
-                Err(Timeout { action, id, target, timeout: OPEN_TIMEOUT }.into())
-            }
-        }
+        let link = self.link.clone().map_err(Unreachable::from_string)?;
+        let mut client = link.bulk.clone();
+
+        let (sender, receiver) = mpsc::channel(1);
+        let requests = stream::iter([encode_request(first)]).chain(ReceiverStream::new(receiver));
+        let replies = match client.append_stream(requests).await {
+            Ok(replies) => replies.into_inner(),
+            Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(None),
+            Err(status) => return Err(rpc_error(&status)),
+        };
+
+        let appends = AppendStream {
+            input,
+            requests: Some(sender),
+            replies,
+            in_flight: VecDeque::from([AppendKind::Entries]),
+            pacer: Pacer::new(MAX_INFLIGHT_APPENDS),
+        };
+        let responses = stream::unfold(Some(appends), |appends| async move {
+            let mut appends = appends?;
+            let response = appends.next_response().await?;
+            let next = matches!(response, Ok(Ok(_))).then_some(appends);
+            Some((response, next))
+        });
+        Ok(Some(responses.boxed()))
     }
 }
 
-/// Returns the request stream, which yields each append after the previous response.
-fn requests(
-    input: impl Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
-    in_flight: Arc<InFlight>,
-) -> impl Stream<Item = proto::AppendRequest> + Send + 'static {
-    stream::unfold((input, in_flight), |(mut input, in_flight)| async move {
-        // The response returns the permit. Dropping the response half closes the semaphore.
-        in_flight.permit.acquire().await.ok()?.forget();
-        let append = input.next().await?;
-        in_flight.sent.store(true, Ordering::Relaxed);
-        Some((encode_request(append), (input, in_flight)))
-    })
+impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> AppendStream<S> {
+    /// Sends appends until a response arrives. Returns `None` once all input is acknowledged.
+    async fn next_response(&mut self) -> Option<AppendResult> {
+        let reply = loop {
+            if self.requests.is_none() && self.in_flight.is_empty() {
+                return None;
+            }
+
+            let has_capacity =
+                self.requests.is_some() && self.in_flight.len() < MAX_INFLIGHT_APPENDS;
+            let batches =
+                self.in_flight.iter().filter(|kind| **kind == AppendKind::Entries).count();
+            let send = async {
+                self.pacer.ready(batches).await;
+                send_next(&mut self.input, self.requests.as_ref()?).await
+            };
+            let sent = tokio::select! {
+                biased;
+                reply = self.replies.message() => break reply,
+                sent = send, if has_capacity => sent,
+            };
+
+            match sent {
+                Some(kind) => self.in_flight.push_back(kind),
+                None => self.requests = None,
+            }
+            if sent == Some(AppendKind::Entries) {
+                self.pacer.record_sent();
+            }
+        };
+
+        self.in_flight.pop_front();
+        Some(match reply {
+            Ok(Some(reply)) => decode_reply(reply),
+            Ok(None) => Err(NetworkError::from_string("the follower closed the stream").into()),
+            Err(status) => Err(rpc_error(&status)),
+        })
+    }
+}
+
+/// Moves one append from `input` to `requests`, or returns `None` if either is closed. Cancel safe.
+async fn send_next(
+    input: &mut (impl Stream<Item = AppendEntriesRequest<Types>> + Unpin),
+    requests: &mpsc::Sender<proto::AppendRequest>,
+) -> Option<AppendKind> {
+    let permit = requests.reserve().await.ok()?;
+    let append = input.next().await?;
+    let kind =
+        if append.entries.is_empty() { AppendKind::CommitIndex } else { AppendKind::Entries };
+    permit.send(encode_request(append));
+    Some(kind)
 }
 
 pub(super) fn encode_request(append: AppendEntriesRequest<Types>) -> proto::AppendRequest {
@@ -101,37 +144,6 @@ pub(super) fn encode_request(append: AppendEntriesRequest<Types>) -> proto::Appe
         entries: append.entries.iter().map(Into::into).collect(),
         committed: append.leader_commit.map(Into::into),
     }
-}
-
-/// Returns the response stream: one item per append, ending after the first failure.
-fn responses(
-    replies: Replies,
-    (id, target): (NodeId, NodeId),
-) -> impl Stream<Item = AppendResult> + Send + 'static {
-    stream::unfold(Some(replies), move |replies| async move {
-        let mut replies = replies?;
-        if replies.delivered {
-            replies.in_flight.sent.store(false, Ordering::Relaxed);
-            replies.in_flight.permit.add_permits(1);
-        }
-        let response = loop {
-            let is_pending = replies.in_flight.sent.load(Ordering::Relaxed);
-            match tokio::time::timeout(APPEND_TIMEOUT, replies.messages.message()).await {
-                Ok(reply) => break reply.transpose()?,
-                // The stream is idle, so no response is expected.
-                Err(_) if !is_pending => {}
-                Err(_) => {
-                    let action = RPCTypes::AppendEntries;
-                    let error = Timeout { action, id, target, timeout: APPEND_TIMEOUT };
-                    return Some((Err(error.into()), None));
-                }
-            }
-        };
-        let response = response.map_err(|status| rpc_error(&status)).and_then(decode_reply);
-        replies.delivered = true;
-        let next = matches!(response, Ok(Ok(_))).then_some(replies);
-        Some((response, next))
-    })
 }
 
 fn decode_reply(reply: proto::AppendReply) -> AppendResult {
@@ -162,7 +174,7 @@ pub(super) fn serve_append_stream(
             Err(StreamAppendError::Conflict(id)) => Wire::ConflictAt(id.into()),
             Err(StreamAppendError::HigherVote(vote)) => Wire::HigherVote(vote.into()),
         };
-        Ok(proto::AppendReply { result: Some(result) })
+        Ok(proto::AppendReply { result: Some(result), sync_micros: 0 })
     })
 }
 

@@ -1,7 +1,6 @@
 //! Server side of peer RPCs.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -11,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::forwarding::MAX_INFLIGHT_BATCHES;
 use super::network::{CLUSTER_KEY, FROM_KEY, REMOVED_KEY, TO_KEY};
 use super::node::RaftNode;
 use super::read_index::ReadIndexError;
@@ -19,16 +19,11 @@ use super::{replication, snapshot_receiver};
 use crate::bootstrap::BootstrapState;
 use crate::codec::{cluster_bytes, cluster_id};
 use crate::history::MAX_BACKFILL_CHANGES;
+use crate::latency::micros;
 use crate::options::Mutant;
 use crate::proto;
 use crate::proto::raft_server;
 use crate::upgrade::SupportedVersions;
-
-/// Leader-side timeout for a forwarded request. The follower waits slightly longer.
-pub(crate) const FORWARD_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// Batches processed concurrently per proposal stream. Senders never have more in flight.
-const MAX_CONCURRENT_BATCHES: usize = 64;
 
 /// The peer service of one node. Until the node joins a cluster, it serves only bootstrap RPCs.
 pub(crate) struct Service {
@@ -140,8 +135,12 @@ impl raft_server::Raft for Service {
     ) -> Result<Response<proto::AppendReply>, Status> {
         use proto::append_reply::{Partial, Result as Wire};
         let raft_node = self.validate_request(&request)?;
-        let append = replication::decode_request(request.into_inner())?;
-        let reply = raft_node.raft.append_entries(append).await;
+        let reply = if raft_node.accept_heartbeat(request.get_ref()) {
+            Ok(AppendEntriesResponse::Success)
+        } else {
+            let append = replication::decode_request(request.into_inner())?;
+            raft_node.raft.append_entries(append).await
+        };
         let result = match reply.map_err(|error| Status::internal(error.to_string()))? {
             AppendEntriesResponse::Success => Wire::Success(true),
             AppendEntriesResponse::PartialSuccess(last) => {
@@ -150,7 +149,8 @@ impl raft_server::Raft for Service {
             AppendEntriesResponse::Conflict => Wire::Conflict(true),
             AppendEntriesResponse::HigherVote(vote) => Wire::HigherVote(vote.into()),
         };
-        Ok(Response::new(proto::AppendReply { result: Some(result) }))
+        let sync_micros = micros(raft_node.log_counters.sync_time());
+        Ok(Response::new(proto::AppendReply { result: Some(result), sync_micros }))
     }
 
     type AppendStreamStream = BoxStream<'static, Result<proto::AppendReply, Status>>;
@@ -172,12 +172,11 @@ impl raft_server::Raft for Service {
         let raft_node = self.validate_request(&request)?;
         let request = request.into_inner();
         let vote = request.vote.ok_or_else(|| malformed("vote"))?.into();
-        let mut rpc = VoteRequest::new(vote, request.last.map(Into::into));
-        rpc.leadership_transfer = request.leadership_transfer;
+        let rpc = VoteRequest::new(vote, request.last.map(Into::into));
         let reply = if request.pre_vote {
-            raft_node.raft.pre_vote(rpc).await
+            raft_node.elections.handle_pre_vote(rpc).await
         } else {
-            raft_node.raft.vote(rpc).await
+            raft_node.elections.handle_vote(rpc).await
         };
         let reply = reply.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(proto::VoteReply {
@@ -225,7 +224,9 @@ impl raft_server::Raft for Service {
     ) -> Result<Response<proto::ProposeReply>, Status> {
         let raft_node = self.validate_request(&request)?;
         let command = request.into_inner().command;
-        Ok(Response::new(raft_node.propose(command, FORWARD_TIMEOUT).await.into()))
+        Ok(Response::new(
+            raft_node.propose(command, raft_node.timers.request_timeout()).await.into(),
+        ))
     }
 
     type ProposeStreamStream = BoxStream<'static, Result<proto::ProposedMany, Status>>;
@@ -243,14 +244,15 @@ impl raft_server::Raft for Service {
                 let commands = batch?.commands;
                 let raft_node =
                     raft_node.get().ok_or_else(|| Status::unavailable("not running"))?;
-                let results = raft_node.propose_many(commands, FORWARD_TIMEOUT).await;
+                let results =
+                    raft_node.propose_many(commands, raft_node.timers.request_timeout()).await;
                 let replies = results.into_iter().map(Into::into).collect();
                 Ok(proto::ProposedMany { replies })
             }
         };
         // Accepted batches are completed before the stream closes.
         let batch = request.into_inner().take_until(self.stop.clone().cancelled_owned());
-        Ok(Response::new(batch.map(handle_batch).buffered(MAX_CONCURRENT_BATCHES).boxed()))
+        Ok(Response::new(batch.map(handle_batch).buffered(MAX_INFLIGHT_BATCHES).boxed()))
     }
 
     async fn read_index(
@@ -259,7 +261,7 @@ impl raft_server::Raft for Service {
     ) -> Result<Response<proto::ReadIndexReply>, Status> {
         use proto::read_index_reply::Result as Wire;
         let raft_node = self.validate_request(&request)?;
-        let result = match raft_node.confirm_leadership(FORWARD_TIMEOUT).await {
+        let result = match raft_node.confirm_leadership(raft_node.timers.request_timeout()).await {
             Ok(index) => Wire::Index(index),
             Err(ReadIndexError::NotLeader(leader)) => Wire::Leader(leader.unwrap_or_default()),
             Err(ReadIndexError::Unavailable(error)) => Wire::Unavailable(error),

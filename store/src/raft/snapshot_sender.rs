@@ -24,7 +24,7 @@ use crate::snapshot::{MAX_CHUNK_BYTES, SnapshotFile};
 /// gigabit link.
 const MAX_BYTES_PER_SECOND: u64 = 50 << 20;
 /// A slower transfer times out and is resumed from the receiver's offset.
-const MIN_BYTES_PER_SECOND: u64 = 2 << 20;
+const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
 /// Chunks read ahead of the network.
 const READ_AHEAD_CHUNKS: usize = 4;
 
@@ -64,7 +64,7 @@ impl PeerConnection {
             remaining,
             "sending snapshot"
         );
-        let timeout = option.soft_ttl() + Duration::from_secs(remaining / MIN_BYTES_PER_SECOND);
+        let timeout = option.hard_ttl() + Duration::from_secs(remaining / MIN_BYTES_PER_SECOND);
         let (chunks, stream) = mpsc::channel(READ_AHEAD_CHUNKS);
         let mut client = self.client.clone().map_err(NetworkError::from_string)?;
         let transfer = async {

@@ -18,10 +18,7 @@ use crate::{codec, proto};
 
 /// Polling interval while an upgrade is pending. It is short because requests may be waiting for
 /// the next version, and a status RPC is cheap.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Timeout for committing the upgrade entry.
-const UPGRADE_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns the cluster version in the snapshot and log, or `None` if both are empty. Uncommitted
 /// upgrade entries count too.
@@ -100,7 +97,7 @@ impl RaftNode {
         peers.chain([local]).filter(is_old).collect()
     }
 
-    async fn wait_until_leader(&self) {
+    pub(super) async fn wait_until_leader(&self) {
         let mut metrics = self.raft.server_metrics();
         while metrics.borrow_watched().current_leader != Some(self.node()) {
             if metrics.changed().await.is_err() {
@@ -110,20 +107,27 @@ impl RaftNode {
         }
     }
 
-    /// Raises the cluster version by one if every member supports it.
+    /// Raises the cluster version to the newest that every member supports.
     async fn upgrade(&self) -> Result<(), String> {
-        self.check_all_support(self.cluster_version().next()).await?;
+        self.upgrade_target().await?;
         // Prevent a member with an older binary from being added concurrently.
         let _guard = self.reconfig_lock.lock().await;
         let membership = self.confirmed_membership().await.map_err(AdminOutcome::into_message)?;
         let peers = self.membership.members();
-        if !membership.nodes().all(|(id, _)| peers.contains_key(id)) {
+        if !membership.membership().nodes().all(|(id, _)| peers.contains_key(id)) {
             return Err("the membership just changed".to_owned());
         }
-        let next = self.cluster_version().next();
-        self.check_all_support(next).await?;
-        let command = codec::encode_upgrade(next).map_err(|error| error.to_string())?;
-        match self.propose(command, UPGRADE_TIMEOUT).await {
+        let mut next = self.cluster_version();
+        let target = self.upgrade_target().await?;
+
+        // Each version has its own entry, but they share one round trip.
+        let mut commands = Vec::new();
+        while next < target {
+            next = next.next();
+            commands.push(codec::encode_upgrade(next).map_err(|error| error.to_string())?);
+        }
+        let mut results = self.propose_many(commands, self.timers.request_timeout()).await;
+        match results.pop().expect("invariant: the target is above the cluster version") {
             ProposalResult::Applied { .. } => {
                 tracing::info!(cluster_version = %next, "cluster version upgraded");
                 Ok(())
@@ -133,10 +137,16 @@ impl RaftNode {
         }
     }
 
-    async fn check_all_support(&self, version: ClusterVersion) -> Result<(), String> {
-        match self.upgrade_blockers(version).await.first() {
-            None => Ok(()),
-            Some(member) => Err(member.to_string()),
+    /// Returns the newest version that all members support, if it is above the cluster's.
+    async fn upgrade_target(&self) -> Result<ClusterVersion, String> {
+        let current = self.cluster_version();
+        let mut target = self.supported_versions.newest;
+        for member in self.upgrade_blockers(target.max(current.next())).await {
+            match member.newest {
+                Ok(newest) if newest > current => target = target.min(newest),
+                _ => return Err(member.to_string()),
+            }
         }
+        Ok(target)
     }
 }

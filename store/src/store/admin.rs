@@ -1,18 +1,13 @@
 //! Admin operations, which any member forwards to the leader.
 
-use std::time::Duration;
-
 use tokio::time::Instant;
 
-use super::{AdminError, LEADER_TIMEOUT, Store};
+use super::{AdminError, Store};
 use crate::options::NodeId;
 use crate::proto;
 use crate::proto::administer_request::{Learner, Operation, Promotion};
 use crate::raft::admin::AdminOutcome;
 use crate::raft::forwarding::is_connect_error;
-
-/// Timeout for an admin operation: two entries for a membership change, or one election.
-const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Store {
     /// Transfers leadership to `to`, or to the most up-to-date voter, and returns the new leader.
@@ -53,7 +48,11 @@ impl Store {
         let address = self.members().remove(&member)?;
         let mut client = self.raft_node().transport.client(member, &address, None).ok()?;
         let hello = client.hello(proto::HelloRequest { from: self.node() });
-        let hello = tokio::time::timeout(ADMIN_TIMEOUT, hello).await.ok()?.ok()?.into_inner();
+        let hello = tokio::time::timeout(self.timers().request_timeout(), hello)
+            .await
+            .ok()?
+            .ok()?
+            .into_inner();
         (hello.node != member && !hello.formed).then_some(hello.node)
     }
 
@@ -71,7 +70,9 @@ impl Store {
         match self.raft_node().transfer(None).await {
             AdminOutcome::Done(leader) => tracing::info!(leader, "leadership transferred"),
             AdminOutcome::NotLeader(_) => {}
-            AdminOutcome::Rejected(reason) | AdminOutcome::Unknown(reason) => {
+            AdminOutcome::Rejected(reason)
+            | AdminOutcome::Unavailable(reason)
+            | AdminOutcome::Unknown(reason) => {
                 tracing::warn!(reason, "failed to transfer leadership");
             }
         }
@@ -80,18 +81,25 @@ impl Store {
     async fn administer(&self, operation: Operation) -> Result<NodeId, AdminError> {
         let started = Instant::now();
         loop {
-            match self.administer_once(operation.clone()).await {
+            let mut timeout = self.timers().leader_timeout();
+            let error = match self.administer_once(operation.clone()).await {
                 AdminOutcome::Done(node) => return Ok(node),
                 AdminOutcome::Rejected(reason) => return Err(AdminError::Rejected(reason)),
                 AdminOutcome::Unknown(reason) => return Err(AdminError::Unknown(reason)),
+                AdminOutcome::Unavailable(reason) => AdminError::Unavailable(reason),
                 AdminOutcome::NotLeader(leader) => {
-                    let timeout = leader.map_or(LEADER_TIMEOUT, |_| ADMIN_TIMEOUT);
-                    if started.elapsed() >= timeout {
-                        return Err(AdminError::NoLeader(self.describe_unreachable().await));
+                    if leader.is_some() {
+                        // The operation may have started with a leadership transfer.
+                        timeout = self.timers().request_timeout();
                     }
-                    self.wait_before_retry(timeout.saturating_sub(started.elapsed())).await;
+                    AdminError::NoLeader(self.describe_unreachable())
                 }
+            };
+
+            if started.elapsed() >= timeout {
+                return Err(error);
             }
+            self.wait_before_retry(timeout.saturating_sub(started.elapsed())).await;
         }
     }
 
@@ -104,11 +112,13 @@ impl Store {
             }
             Some(leader) => leader,
         };
-        let Some(mut client) = self.raft_node().membership.client(leader) else {
+        let Some(mut client) = self.raft_node().membership.control_client(leader) else {
             return AdminOutcome::NotLeader(None);
         };
         let request = client.administer(proto::AdministerRequest { operation: Some(operation) });
-        let reply = match tokio::time::timeout(ADMIN_TIMEOUT, request).await {
+        // The leader first checks the members, and then commits the change.
+        let timeout = self.timers().request_timeout() * 2;
+        let reply = match tokio::time::timeout(timeout, request).await {
             Ok(Ok(reply)) => reply.into_inner().result,
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
                 let reason = "is the leader and does not support this operation: upgrade it first";
@@ -126,6 +136,7 @@ impl Store {
                 AdminOutcome::NotLeader(Some(leader).filter(|leader| *leader != 0))
             }
             Some(Wire::Rejected(reason)) => AdminOutcome::Rejected(reason),
+            Some(Wire::Unavailable(reason)) => AdminOutcome::Unavailable(reason),
             Some(Wire::Unknown(reason)) => AdminOutcome::Unknown(reason),
             None => AdminOutcome::Unknown(format!("unrecognized response from node {leader}")),
         }

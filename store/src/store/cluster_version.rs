@@ -5,7 +5,7 @@ use std::time::Duration;
 use higuma_model::ClusterVersion;
 use tokio::time::Instant;
 
-use super::{LEADER_TIMEOUT, Store, WriteError};
+use super::{Store, WriteError};
 
 /// Interval for polling the members while waiting for an upgrade.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,7 +26,7 @@ impl Store {
         let started = Instant::now();
         while states.borrow_and_update().cluster_version() < required {
             let outdated = self.raft_node().upgrade_blockers(required).await;
-            let timed_out = started.elapsed() >= LEADER_TIMEOUT;
+            let timed_out = started.elapsed() >= self.timers().leader_timeout();
             if outdated.iter().any(|member| member.newest.is_ok())
                 || (timed_out && !outdated.is_empty())
             {
@@ -35,7 +35,7 @@ impl Store {
                 return Err(WriteError::UpgradeRequired { required, current, blockers });
             }
             if timed_out {
-                return Err(WriteError::NoLeader(self.describe_unreachable().await));
+                return Err(WriteError::NoLeader(self.describe_unreachable()));
             }
             let upgraded = states.wait_for(|state| state.cluster_version() >= required);
             // On timeout, poll the members again.

@@ -9,7 +9,7 @@ use higuma_model::{
 };
 use tokio::time::Instant;
 
-use super::{AdminError, Consistency, ReadError, Store, WRITE_TIMEOUT, WriteError};
+use super::{AdminError, Consistency, ReadError, Store, WriteError};
 use crate::cluster::MemberState;
 use crate::codec::{self, Encrypt};
 use crate::options::NodeId;
@@ -100,7 +100,9 @@ impl Store {
         match self.encrypt_with(first).await {
             Ok(_) => Ok(Some(first)),
             Err(AdminError::NoSecretsKey(reason)) => Err(no_secrets_key(reason)),
-            Err(AdminError::NoLeader(reason)) => Err(WriteError::NoLeader(reason)),
+            Err(AdminError::NoLeader(reason) | AdminError::Unavailable(reason)) => {
+                Err(WriteError::NoLeader(reason))
+            }
             // This or another write may have activated the key; a retry will find out.
             Err(AdminError::Rejected(reason) | AdminError::Unknown(reason)) => {
                 Err(WriteError::Busy(reason))
@@ -194,7 +196,7 @@ impl Store {
     async fn propose_encrypt(&self, encrypt: &Encrypt) -> Result<bool, AdminError> {
         let command = codec::encode_encrypt(encrypt);
         let command = command.map_err(|error| AdminError::Rejected(error.to_string()))?;
-        match self.propose(command, WRITE_TIMEOUT).await {
+        match self.propose(command, self.timers().request_timeout()).await {
             ProposalResult::Applied { outcome: Outcome::Applied { .. }, .. } => Ok(true),
             ProposalResult::Applied {
                 outcome: Outcome::Rejected(ApplyRejection::Stale { .. }),
@@ -203,9 +205,7 @@ impl Store {
             ProposalResult::Applied { outcome: Outcome::Rejected(reason), .. } => {
                 Err(AdminError::Rejected(reason.to_string()))
             }
-            ProposalResult::NotLeader(_) => {
-                Err(AdminError::NoLeader(self.describe_unreachable().await))
-            }
+            ProposalResult::NotLeader(_) => Err(AdminError::NoLeader(self.describe_unreachable())),
             ProposalResult::Busy(reason) => {
                 Err(AdminError::Rejected(format!("{reason}; try again")))
             }
@@ -244,18 +244,13 @@ impl Store {
         }
         let voters = members.iter().filter(|member| member.is_voter).count();
         if voters_with_key <= voters / 2 {
-            return Err(AdminError::NoLeader(self.describe_unreachable().await));
+            return Err(AdminError::NoLeader(self.describe_unreachable()));
         }
         Ok(())
     }
 
     fn secrets_keys(&self) -> &SecretsKeys {
         self.raft_node().files.keys()
-    }
-
-    /// Returns the latest applied state, which may not have been published to watchers.
-    fn applied_state(&self) -> std::sync::Arc<Snapshot> {
-        self.raft_node().applied.borrow().snapshot.clone()
     }
 }
 

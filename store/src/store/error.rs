@@ -51,6 +51,9 @@ pub enum AdminError {
     /// Nothing was changed.
     #[error("no leader: {0}. Nothing was changed; try again when a majority of the members is up")]
     NoLeader(String),
+    /// Nothing was changed, and a later attempt may succeed.
+    #[error("{0}. Nothing was changed; try again")]
+    Unavailable(String),
     /// Nothing was changed.
     #[error("{0}")]
     Rejected(String),

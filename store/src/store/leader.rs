@@ -7,13 +7,12 @@ use bytes::Bytes;
 use higuma_model::Snapshot;
 use tokio::time::Instant;
 
-use super::{LEADER_TIMEOUT, ROUND_TRIP_MARGIN, ReadError, Store};
+use super::{ReadError, Store};
 use crate::options::NodeId;
 use crate::proto;
 use crate::raft::forwarding::{ForwardResult, status_to_result, while_leading};
 use crate::raft::node::ProposalResult;
 use crate::raft::read_index::ReadIndexError;
-use crate::raft::service::FORWARD_TIMEOUT;
 
 impl Store {
     pub(super) async fn propose(&self, command: Bytes, timeout: Duration) -> ProposalResult {
@@ -25,7 +24,6 @@ impl Store {
 
     /// Forwards a proposal to the leader, without retrying.
     async fn forward(&self, leader: NodeId, command: Bytes, timeout: Duration) -> ProposalResult {
-        let timeout = timeout.min(FORWARD_TIMEOUT + ROUND_TRIP_MARGIN);
         match self.raft_node().forwarder.propose(command.clone(), timeout).await {
             ForwardResult::Completed(result) => result,
             ForwardResult::UnaryOnly => self.forward_unary(leader, command, timeout).await,
@@ -53,12 +51,15 @@ impl Store {
 
     pub(super) async fn read_linearizable(&self) -> Result<Arc<Snapshot>, ReadError> {
         let started = Instant::now();
+        let timeout = self.timers().leader_timeout();
         loop {
-            let remaining = LEADER_TIMEOUT.saturating_sub(started.elapsed());
+            let remaining = timeout.saturating_sub(started.elapsed());
             let reason = match self.raft_node().read_index(remaining).await {
                 Ok(index) => {
+                    let remaining =
+                        self.timers().request_timeout().saturating_sub(started.elapsed());
                     if self.raft_node().wait_applied(index, remaining).await {
-                        return Ok(self.raft_node().applied.borrow().snapshot.clone());
+                        return Ok(self.applied_state());
                     }
                     format!("entry {index} has not been applied on this node yet")
                 }
@@ -68,9 +69,9 @@ impl Store {
                 }
                 Err(ReadIndexError::Unavailable(reason)) => reason,
             };
-            self.wait_before_retry(LEADER_TIMEOUT.saturating_sub(started.elapsed())).await;
-            if started.elapsed() >= LEADER_TIMEOUT {
-                let unreachable = self.describe_unreachable().await;
+            self.wait_before_retry(timeout.saturating_sub(started.elapsed())).await;
+            if started.elapsed() >= timeout {
+                let unreachable = self.describe_unreachable();
                 return Err(ReadError::Unavailable(format!("{reason}; {unreachable}")));
             }
         }

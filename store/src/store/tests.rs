@@ -23,7 +23,7 @@ async fn raft_panic_is_fatal() {
         members: [(1, "127.0.0.1:1".to_owned())].into(),
         listener: None,
         tls: None,
-        timers: crate::Timers::default(),
+        timers: Timers::default(),
         secrets_keys: crate::SecretsKeys::default(),
         mutant: None,
     });

@@ -168,7 +168,7 @@ fn entries() -> Vec<(&'static str, Vec<u8>)> {
 fn raft() -> Vec<(&'static str, Vec<u8>)> {
     use proto::append_reply::{Partial, Result as Append};
     let last = Some(log_id(4, 43).into());
-    let append = |result| proto::AppendReply { result: Some(result) };
+    let append = |result| proto::AppendReply { result: Some(result), sync_micros: 0 };
     let local_vote = Some(vote(false).into());
     let offer =
         proto::SnapshotOffer { vote: local_vote, last, digest: vec![8; 32].into(), bytes: 1 << 20 };

@@ -36,13 +36,7 @@ async fn leader(stores: &BTreeMap<u64, Store>) -> u64 {
 #[tokio::test]
 async fn blocked_caller_thread_does_not_trigger_election() {
     let timers = Timers::default();
-    // Use longer election timeouts to tolerate a loaded machine.
-    let timers = Timers {
-        election_min: timers.election_max,
-        election_max: timers.election_max * 2,
-        ..timers
-    };
-    let env = TestCluster { timers, ..TestCluster::new(3) };
+    let env = TestCluster::new(3);
     let stores = env.open_all().await;
     write(&stores[&1], &put(1, "before", "{}")).await;
     let terms = || stores.values().map(|store| store.local_state().term).collect::<Vec<_>>();

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::{Operation, Transaction};
-use higuma_store::{Consistency, Store};
+use higuma_store::{ClusterHealth, Consistency, Store};
+use higuma_testkit::poll_until;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -20,14 +21,31 @@ use tokio::time::{Instant, timeout};
 use crate::support::{TIMEOUT, TestCluster, put};
 
 /// Maximum delay after an election. A request that waited for the old leader would take longer: the
-/// 4 s forwarding timeout minus an election of at most 1.2 s.
+/// 5 s request timeout minus an election of about a second.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// The traffic that the relays stall.
+#[derive(Clone, Copy)]
+enum Partition {
+    None,
+    Node(u64),
+    Between(u64, u64),
+}
+
+impl Partition {
+    fn separates(self, nodes: [u64; 2]) -> bool {
+        match self {
+            Self::None => false,
+            Self::Node(id) => nodes.contains(&id),
+            Self::Between(first, second) => nodes.contains(&first) && nodes.contains(&second),
+        }
+    }
+}
 
 /// Three members connected through relays that can stall traffic.
 struct Cluster {
     stores: BTreeMap<u64, Store>,
-    /// The ID of the partitioned member, or 0 for none.
-    partitioned: Arc<watch::Sender<u64>>,
+    partitioned: Arc<watch::Sender<Partition>>,
     _relays: JoinSet<()>,
     env: TestCluster,
 }
@@ -35,7 +53,7 @@ struct Cluster {
 impl Cluster {
     async fn new() -> Self {
         let env = TestCluster::new(3);
-        let partitioned = Arc::new(watch::channel(0).0);
+        let partitioned = Arc::new(watch::channel(Partition::None).0);
         let (mut relays, mut opening) = (JoinSet::new(), Vec::new());
         for id in 1..=3 {
             let mut options = env.options(id).await;
@@ -73,7 +91,7 @@ async fn relay(
     relays: &mut JoinSet<()>,
     nodes: [u64; 2],
     to: SocketAddr,
-    partitioned: watch::Receiver<u64>,
+    partitioned: watch::Receiver<Partition>,
 ) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -95,12 +113,11 @@ async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     nodes: [u64; 2],
-    mut partitioned: watch::Receiver<u64>,
+    mut partitioned: watch::Receiver<Partition>,
 ) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
-        let connected =
-            partitioned.wait_for(|partitioned| !nodes.contains(partitioned)).await.is_ok();
+        let connected = partitioned.wait_for(|partition| !partition.separates(nodes)).await.is_ok();
         if !connected || to.write_all(&buffer[..length]).await.is_err() {
             return;
         }
@@ -119,7 +136,7 @@ async fn requests_to_partitioned_leader_are_retried_on_new_leader() {
     let written = followers[0].1.write(&put_numbered(1)).await;
     let before = written.expect("a follower forwards to the leader");
 
-    cluster.partitioned.send_replace(leader);
+    cluster.partitioned.send_replace(Partition::Node(leader));
     let second = put_numbered(2);
     let elected = async {
         let next = followers[0].1.leader_changed(Some(leader)).await;
@@ -130,27 +147,68 @@ async fn requests_to_partitioned_leader_are_retried_on_new_leader() {
         assert_ne!(next, Some(leader));
         Instant::now()
     };
-    let read = async {
-        loop {
-            // On a loaded machine, a read can time out before the election finishes.
-            if let Ok(read) = followers[1].1.read(Consistency::Linearizable).await {
-                return read;
-            }
-        }
-    };
+    let read = followers[1].1.read(Consistency::Linearizable);
     let all = async { tokio::join!(followers[0].1.write(&second), read, elected) };
     let (write, read, elected) = timeout(TIMEOUT, all).await.expect("the new leader responds");
     let elapsed = elected.elapsed();
     assert!(write.expect("the new leader commits the write") > before);
-    assert!(read.version() >= before);
+    assert!(read.expect("the new leader confirms the read").version() >= before);
     assert!(elapsed < MAX_RETRY_DELAY, "waited {elapsed:?} for the partitioned leader");
 
-    cluster.partitioned.send_replace(0);
+    cluster.partitioned.send_replace(Partition::None);
     let old = &cluster.stores[&leader];
     let rejoined = timeout(TIMEOUT, async {
         while !old.read(Consistency::Linearizable).await.is_ok_and(|s| s.len() == 2) {}
     });
     rejoined.await.expect("the old leader rejoins after the partition heals");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partitioned_leader_confirms_no_read() {
+    let cluster = Cluster::new().await;
+    let leader = cluster.leader().await;
+    let store = &cluster.stores[&leader];
+    store.read(Consistency::Linearizable).await.expect("the cluster is healthy");
+
+    // A lease would still be valid.
+    cluster.partitioned.send_replace(Partition::Node(leader));
+    store.read(Consistency::Linearizable).await.expect_err("no member has confirmed the leader");
+    store.probe_write().await.expect_err("no write can commit");
+    assert_eq!(store.cluster().await.health.failure_tolerance, None);
+}
+
+/// Waits until `store` reports that the cluster tolerates this many failures.
+async fn wait_for_tolerance(store: &Store, failures: u32) -> ClusterHealth {
+    let health = async || store.cluster().await.health;
+    let matches = |health: &ClusterHealth| health.failure_tolerance == Some(failures);
+    poll_until("the failure tolerance", TIMEOUT, health, matches).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_shows_broken_links_that_do_not_stop_writes() {
+    let cluster = Cluster::new().await;
+    let leader = cluster.leader().await;
+    let near = leader % 3 + 1;
+    let far = near % 3 + 1;
+    let observer = &cluster.stores[&near];
+    wait_for_tolerance(observer, 1).await;
+
+    // The observer still reaches every member.
+    cluster.partitioned.send_replace(Partition::Between(leader, far));
+    let health = wait_for_tolerance(observer, 0).await;
+    assert!(health.members[&far].problem.is_some(), "{health:?}");
+    assert!(health.members[&near].round_trip.is_some(), "{health:?}");
+    assert!(health.members[&near].sync_time.is_some(), "{health:?}");
+    observer.probe_write().await.expect("two members form a quorum");
+    assert_eq!(observer.leader(), Some(leader), "a member with a bad link deposes no leader");
+
+    cluster.partitioned.send_replace(Partition::None);
+    wait_for_tolerance(observer, 1).await;
+
+    // The leader still reaches every member, but could not be replaced.
+    cluster.partitioned.send_replace(Partition::Between(near, far));
+    let health = wait_for_tolerance(observer, 0).await;
+    assert!(health.members.values().all(|member| member.problem.is_none()), "{health:?}");
 }
 
 /// The number of in-flight writes during a fault. They do not fit in one message.
@@ -168,7 +226,7 @@ async fn in_flight_writes_are_applied_once_across_failover() {
         let mut snapshots = follower.watch();
         let started = snapshots.wait_for(|snapshot| !snapshot.is_empty());
         assert!(timeout(TIMEOUT, started).await.expect("a first write").is_ok());
-        cluster.partitioned.send_replace(leader);
+        cluster.partitioned.send_replace(Partition::Node(leader));
     };
     let (written, ()) = tokio::join!(futures::future::join_all(writes), partition);
     let versions: Vec<u64> = written.into_iter().map(|version| version.expect("written")).collect();
@@ -189,14 +247,14 @@ async fn partitioned_follower_does_not_block_writes_and_catches_up() {
     let follower = *cluster.stores.keys().find(|id| **id != leader).unwrap();
     let store = &cluster.stores[&leader];
     store.write(&put_numbered(CONCURRENT_WRITES)).await.expect("the cluster is healthy");
-    cluster.partitioned.send_replace(follower);
+    cluster.partitioned.send_replace(Partition::Node(follower));
     let transactions: Vec<_> = (0..CONCURRENT_WRITES).map(put_numbered).collect();
     let written = futures::future::join_all(transactions.iter().map(|put| store.write(put))).await;
     let last = written.into_iter().map(|version| version.expect("two nodes form a quorum")).max();
 
     let lagging = &cluster.stores[&follower];
     assert!(Some(lagging.snapshot().version()) < last, "the partitioned follower lags");
-    cluster.partitioned.send_replace(0);
+    cluster.partitioned.send_replace(Partition::None);
     let mut snapshots = lagging.watch();
     let caught_up = snapshots.wait_for(|snapshot| snapshot.len() as u64 == CONCURRENT_WRITES + 1);
     timeout(TIMEOUT, caught_up).await.expect("the follower catches up").unwrap();
@@ -236,7 +294,7 @@ async fn idle_connections_do_not_block_election() {
         }
     };
     let follower = cluster.stores.iter().find(|(id, _)| **id != leader).unwrap().1;
-    cluster.partitioned.send_replace(leader);
+    cluster.partitioned.send_replace(Partition::Node(leader));
     let write = async { while follower.write(&put_numbered(1)).await.is_err() {} };
     tokio::select! {
         written = timeout(Duration::from_secs(10), write) => written.expect("a new leader"),

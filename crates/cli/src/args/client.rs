@@ -40,7 +40,7 @@ pub(crate) struct Connection {
     ///
     /// A cluster without a leader is retried for 3 s, or for a third of this time if that is longer.
     /// The timeout of a command's wait may be exceeded by one request.
-    #[arg(long, value_name = "DURATION", env = "HIGUMA_API_TIMEOUT", default_value = "10s",
+    #[arg(long, value_name = "DURATION", env = "HIGUMA_API_TIMEOUT", default_value = "15s",
         value_parser = duration, hide_short_help = true)]
     pub(crate) api_timeout: Duration,
     /// Print each request and its status to stderr

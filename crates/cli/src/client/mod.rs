@@ -98,14 +98,26 @@ impl Client {
 
     /// Sends the request to each server in turn until one responds.
     pub(crate) async fn send(&self, request: &Request) -> Result<ApiResponse, CallError> {
+        self.send_with_retries(request, RETRY_TIMEOUT.min(self.timeout)).await
+    }
+
+    /// Like [`send`](Self::send), but retries unavailable servers for at least `retry_timeout`.
+    pub(crate) async fn send_with_retries(
+        &self,
+        request: &Request,
+        retry_timeout: Duration,
+    ) -> Result<ApiResponse, CallError> {
         let started = Instant::now();
+        let deadline = started + self.timeout.max(retry_timeout);
+        let retry_timeout = retry_timeout.max(self.timeout / 3);
         let mut attempts: Vec<Attempt> = Vec::new();
         let mut unknown = false;
         loop {
             attempts.clear();
+            let round_started = Instant::now();
             let mut retry_after: Option<Duration> = None;
             for server in self.server_order() {
-                let timeout = self.attempt_timeout(request, started);
+                let timeout = self.attempt_timeout(request, deadline);
                 let reason = match self.attempt(&self.servers[server], request, timeout).await {
                     Outcome::Success(mut response) => {
                         self.preferred.store(server, Ordering::Relaxed);
@@ -139,8 +151,9 @@ impl Client {
                 attempts.push(Attempt { server, reason });
             }
             let delay = retry_after.unwrap_or(RETRY_TIMEOUT).min(Duration::from_secs(1));
-            let retry_timeout = RETRY_TIMEOUT.clamp(self.timeout / 3, self.timeout);
-            if retry_after.is_none() || started.elapsed() + delay > retry_timeout {
+            // A round that is cut short would turn "nothing was changed" into an unknown outcome.
+            let has_time = Instant::now() + delay + round_started.elapsed() < deadline;
+            if retry_after.is_none() || !has_time || started.elapsed() + delay > retry_timeout {
                 return Err(match unknown {
                     true => CallError::OutcomeUnknown { request: request.summary(), attempts },
                     false => request.unavailable(attempts),
@@ -179,12 +192,12 @@ impl Client {
 
     /// Returns an equal share of the total timeout, capped at the remaining time, so that a hung
     /// server leaves time for the others.
-    fn attempt_timeout(&self, request: &Request, started: Instant) -> Duration {
+    fn attempt_timeout(&self, request: &Request, deadline: Instant) -> Duration {
         if request.is_inspection {
             return self.timeout;
         }
         let per_server = self.timeout / u32::try_from(self.servers.len()).unwrap_or(1);
-        let remaining = self.timeout.saturating_sub(started.elapsed());
+        let remaining = deadline.saturating_duration_since(Instant::now());
         per_server.min(remaining).max(RETRY_DELAY)
     }
 

@@ -78,7 +78,10 @@ fn unhealthy_reason(cluster: &Value, version: u64) -> Option<String> {
     if cluster["leader"].is_null() {
         return Some("no leader".to_owned());
     }
-    cluster["members"].as_array().into_iter().flatten().find_map(|member| {
+    let member_problem = cluster["members"].as_array().into_iter().flatten().find_map(|member| {
+        if let Some(problem) = member["problem"].as_str() {
+            return Some(format!("node {}: {problem}", member["id"]));
+        }
         match (member["version"].as_u64(), &member["error"]) {
             (Some(applied), _) if applied >= version => None,
             (Some(applied), _) => {
@@ -88,14 +91,18 @@ fn unhealthy_reason(cluster: &Value, version: u64) -> Option<String> {
                 Some(format!("node {}: {}", member["id"], reason.as_str().unwrap_or("no response")))
             }
         }
-    })
+    });
+
+    let has_no_quorum = cluster.get("failureTolerance").is_some_and(Value::is_null);
+    member_problem.or_else(|| has_no_quorum.then(|| "the leader has no quorum".to_owned()))
 }
 
 async fn transfer_leader(args: &TransferArgs) -> Result<(), Failure> {
     let client = Session::open(&args.connection)?.client;
     let before = client.send(&Request::get(&["_cluster"])).await?.body["leader"].clone();
     let body = args.to.map_or_else(|| json!({}), |to| json!({"to": to}));
-    let after = client.send(&Request::post(&["_cluster", "leader"], body)).await?.body;
+    let after =
+        members::send_change(&client, &Request::post(&["_cluster", "leader"], body)).await?.body;
     match after["leader"] == before {
         true => print(format!("node {before} is already the leader")),
         false => {
@@ -124,6 +131,8 @@ fn status(cluster: &Value) -> String {
         "HASH",
         "SNAPSHOT",
         "DISK",
+        "RTT",
+        "SYNC",
     ];
     if rows.iter().any(|row| row.len() > header.len()) {
         header.push("ERROR");
@@ -146,16 +155,29 @@ fn status(cluster: &Value) -> String {
         .collect();
     format!(
         "Cluster: {}   Leader: {leader}   Term: {}   Version: {}   Epoch: {}   Cluster version: \
-         {}{}\n{}\n{}{alarms}",
+         {}{}{}\n{}\n{}{alarms}",
         field_text(cluster, "clusterId"),
         field_text(cluster, "term"),
         field_text(cluster, "version"),
         field_text(cluster, "epoch"),
         field_text(cluster, "clusterVersion"),
+        fault_tolerance(cluster),
         upgrade_status(cluster, members).unwrap_or_default(),
         secrets::status_line(cluster),
         table(&header, &rows)
     )
+}
+
+/// Formats the line that says how many failures the cluster tolerates. Older servers do not report it.
+fn fault_tolerance(cluster: &Value) -> String {
+    let Some(tolerance) = cluster.get("failureTolerance") else {
+        return String::new();
+    };
+    match tolerance.as_u64() {
+        None => "\nHealth: no quorum, so writes fail".to_owned(),
+        Some(1) => "\nHealth: tolerates 1 failure".to_owned(),
+        Some(failures) => format!("\nHealth: tolerates {failures} failures"),
+    }
 }
 
 /// Describes an upgrade in progress, including the nodes it is waiting for.
@@ -196,7 +218,13 @@ fn row(member: &Value) -> Vec<String> {
         Some(free) => format_size(free),
         None => "-".to_owned(),
     });
-    if let Some(reason) = member.get("error").and_then(Value::as_str) {
+    for field in ["roundTripMs", "syncMs"] {
+        row.push(match member[field].as_f64() {
+            Some(milliseconds) => format!("{milliseconds} ms"),
+            None => "-".to_owned(),
+        });
+    }
+    if let Some(reason) = member["error"].as_str().or_else(|| member["problem"].as_str()) {
         row.push(reason.to_owned());
     }
     row
@@ -241,6 +269,18 @@ mod tests {
     }
 
     #[test]
+    fn reachable_members_are_unhealthy_if_leader_says_so() {
+        let member = json!({"id": 2, "version": 7, "problem": "it cannot reach node 3"});
+        let cluster = json!({"leader": 1, "failureTolerance": 0, "members": [member]});
+        assert_eq!(unhealthy_reason(&cluster, 7).unwrap(), "node 2: it cannot reach node 3");
+        assert!(status(&cluster).contains("Health: tolerates 0 failures"));
+
+        let cluster = json!({"leader": 1, "failureTolerance": null});
+        assert_eq!(unhealthy_reason(&cluster, 7).unwrap(), "the leader has no quorum");
+        assert!(status(&cluster).contains("Health: no quorum"));
+    }
+
+    #[test]
     fn status_shows_leader_and_unreachable_nodes() {
         let cluster = json!({
             "clusterId": "ab", "node": 1, "leader": 2, "term": 5, "version": 12, "epoch": "cd",
@@ -249,7 +289,7 @@ mod tests {
                 {"id": 1, "address": "a:1", "role": "unreachable", "error": "connection refused"},
                 {"id": 2, "address": "b:1", "role": "leader", "term": 5, "version": 12, "lag": 0,
                  "resources": 3, "hash": "0123456789abcdef", "snapshot": {"version": 9, "bytes": 812},
-                 "disk": {"free": 31_u64 << 30, "low": false},
+                 "disk": {"free": 31_u64 << 30, "low": false}, "syncMs": 1.5,
                  "supports": {"oldest": 2, "newest": 2}, "error": null},
             ],
             "diverged": [],
@@ -258,10 +298,10 @@ mod tests {
             status(&cluster),
             "Cluster: ab   Leader: node 2   Term: 5   Version: 12   Epoch: cd   Cluster version: \
              2\n\nNODE   ADDRESS   ROLE          TERM   VERSION   LAG   RESOURCES   \
-             HASH           SNAPSHOT    DISK     ERROR\n1      a:1       unreachable   -      \
-             -         -     -           -              -           -        connection refused\n\
+             HASH           SNAPSHOT    DISK     RTT   SYNC     ERROR\n1      a:1       unreachable   -      \
+             -         -     -           -              -           -        -     -        connection refused\n\
              2      b:1       leader        5      12        0     3           0123456789ab   9 \
-             (812 B)   31 GiB"
+             (812 B)   31 GiB   -     1.5 ms"
         );
         let text = status(&json!({"leader": null}));
         assert!(text.contains("Leader: none (writes are unavailable"), "{text}");

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Session;
 use crate::args::{AddArgs, RemoveArgs, ReplaceArgs};
-use crate::client::{CallError, Client, Request};
+use crate::client::{ApiResponse, CallError, Client, Request};
 use crate::failure::{Exit, Failure};
 use crate::output::{note, print};
 
@@ -21,6 +21,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Minimum interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Time for which a step is retried while it fails for a transient reason, such as an election or
+/// another membership change.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Sends one idempotent step of a change to the cluster, and retries it after a transient error.
+pub(super) async fn send_change(
+    client: &Client,
+    request: &Request,
+) -> Result<ApiResponse, CallError> {
+    client.send_with_retries(request, RETRY_TIMEOUT).await
+}
 
 pub(super) async fn add(args: &AddArgs) -> Result<(), Failure> {
     let client = Session::open(&args.connection)?.client;
@@ -67,7 +79,7 @@ pub(super) async fn remove(args: &RemoveArgs) -> Result<(), Failure> {
     let before = fetch_status(&client).await?;
     let mut request = Request::get(&["_cluster", "members", &args.id.to_string()]);
     request.method = Method::DELETE;
-    match client.send(&request).await {
+    match send_change(&client, &request).await {
         Ok(_) => {}
         // An earlier attempt already removed the node.
         Err(CallError::Rejected(rejection))
@@ -96,13 +108,13 @@ impl NewNode<'_> {
             return Ok(());
         }
         let body = json!({"id": self.id, "address": self.address, "replaces": self.replaces});
-        client.send(&Request::post(&["_cluster", "members"], body)).await?;
+        send_change(client, &Request::post(&["_cluster", "members"], body)).await?;
         print(format!("node {} at {} added as a learner", self.id, self.address))?;
         self.catch_up(client, timeout).await?;
         let body = json!({"replaces": self.replaces});
         let id = self.id.to_string();
         let promoted =
-            client.send(&Request::post(&["_cluster", "members", &id, "vote"], body)).await;
+            send_change(client, &Request::post(&["_cluster", "members", &id, "vote"], body)).await;
         promoted.map(drop).map_err(|error| {
             let Failure { exit, message } = error.into();
             Failure::new(exit, format!("{message}\n{}", self.resume_hint()))
@@ -118,15 +130,25 @@ impl NewNode<'_> {
 
     async fn catch_up(&self, client: &Client, timeout: Duration) -> Result<(), Failure> {
         let (started, mut last_report) = (Instant::now(), None);
+        let mut initial_version = None;
         loop {
             let cluster = fetch_status(client).await?;
+            let version = cluster["version"].as_u64().unwrap_or_default();
+            let version = *initial_version.get_or_insert(version);
             let learner = member(&cluster, self.id);
             let lag = learner.and_then(|member| member["lag"].as_u64());
-            if lag.is_some_and(|lag| lag <= MAX_PROMOTION_LAG) {
+            // A snapshot of a few large entries can take long, although the lag is small.
+            let is_replicating = learner.is_some_and(|member| {
+                member["problem"].is_null() && member["version"].as_u64() >= Some(version)
+            });
+            if is_replicating && lag.is_some_and(|lag| lag <= MAX_PROMOTION_LAG) {
                 return Ok(());
             }
             let progress = match (lag, learner.and_then(|member| member["error"].as_str())) {
-                (Some(lag), _) => format!("node {} is {lag} entries behind", self.id),
+                (Some(lag), _) => match learner.and_then(|member| member["problem"].as_str()) {
+                    Some(problem) => format!("node {} is {lag} entries behind: {problem}", self.id),
+                    None => format!("node {} is {lag} entries behind", self.id),
+                },
                 (None, Some(reason)) => {
                     format!("node {} is not responding yet ({reason})", self.id)
                 }

@@ -73,8 +73,11 @@ impl<'a> TransactionBuilder<'a> {
                 }
                 return Ok(check);
             }
-            Check::Epoch(_) => return Ok(check),
-            Check::Unchanged { key, .. } | Check::Absent(key) | Check::Exists(key) => key,
+            Check::Epoch(_) | Check::ListUnchanged { .. } => return Ok(check),
+            Check::Unchanged { key, .. }
+            | Check::CreatedAt { key, .. }
+            | Check::Absent(key)
+            | Check::Exists(key) => key,
         };
         let unchanged = match (self.base.get(key), state.get(key)) {
             (Some(base), Some(current)) => Arc::ptr_eq(base, current),

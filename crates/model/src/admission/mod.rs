@@ -2,7 +2,8 @@
 //!
 //! Admission reads one `Snapshot` and uses no clock or randomness. The state it relied on becomes
 //! the transaction's checks, and admission runs again if one of them fails at apply time. The
-//! caller's conditions become the transaction's preconditions.
+//! caller's conditions become the transaction's preconditions. A snapshot that may be outdated also
+//! needs the checks of [`read_set()`].
 
 mod batch;
 mod ca;
@@ -10,6 +11,7 @@ mod delete;
 mod identity;
 mod policy;
 mod put;
+mod read_set;
 mod role;
 mod secret;
 mod source;
@@ -28,6 +30,7 @@ pub use ca::{
     ca_spares_key, zone_ca_key, zone_ca_prefix,
 };
 pub(crate) use identity::provided_cas;
+pub use read_set::{Intent, read_set};
 pub use role::Role;
 pub use secret::is_internal_secret;
 pub use source::{CLUSTER_KEYS_PREFIX, MIRROR_PREFIX, cluster_keys};

@@ -12,9 +12,10 @@ use serde_json::Value;
 use super::routes::ACTION;
 use crate::api::{Api, now};
 use crate::error::ApiError;
+use crate::optimistic::MAX_ATTEMPTS;
 use crate::origin;
 use crate::response::ApiResponse;
-use crate::write::{MAX_ATTEMPTS, random};
+use crate::write::random;
 
 /// The operations to write and the response to return.
 pub(super) struct Change {

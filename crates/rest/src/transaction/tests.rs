@@ -1,10 +1,14 @@
-//! Property test that compares a transaction with the same changes applied one by one.
+//! Compares a transaction with the same changes applied one by one, and admission against an
+//! outdated state with admission against the current one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use higuma_model::spec::CaParams;
-use higuma_model::{Audience, Labels, Loopback, Role, Snapshot, Spec, Timestamp};
+use higuma_model::{
+    Audience, ClusterId, ClusterVersion, Labels, Loopback, Role, Snapshot, Spec, Timestamp,
+    read_set,
+};
 use higuma_store::{Options, SecretsKeys, Store, Timers, preview};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
@@ -115,7 +119,7 @@ async fn transaction_matches_sequential_writes_or_fails() {
     let operations = || prop::collection::vec(operation(), 1..7);
     runner
         .run(&(operations(), operations()), |(setup, batch)| {
-            let mut before = Snapshot::new(higuma_model::ClusterId(1));
+            let mut before = Snapshot::new(ClusterId(1));
             for operation in &setup {
                 // Build an initial state, skipping rejected operations.
                 before =
@@ -164,4 +168,142 @@ fn dedup_by_key(operations: Vec<Value>) -> Vec<Value> {
         seen.insert(parse_request(std::slice::from_ref(operation)).ops[0].key.clone())
     };
     operations.into_iter().filter(is_first).collect()
+}
+
+/// Changes whose admission depends on the others, or affects theirs.
+fn interacting_operations() -> Vec<Value> {
+    let mtls = json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]});
+    let constraints = json!({"dataplaneProxy": {"requirements": [{"tags": {"team": "shop"}}]}});
+    let identity = json!({
+        "selector": {"dataplane": {"matchLabels": {}}},
+        "provider": {"type": "Bundled", "bundled": {
+            "insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}}},
+    });
+    let external = json!({
+        "match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"},
+        "endpoints": [{"address": "example.com", "port": 443}],
+        "tls": {"enabled": true, "verification": {"caCert": {"secret": "s"}}},
+    });
+    let networking = json!({
+        "address": "10.0.0.1", "inbound": [{"port": 80, "tags": {"kuma.io/service": "web"}}],
+    });
+    let display_name = json!({"kuma.io/display-name": "other"});
+    vec![
+        json!({"put": {"type": "Mesh", "name": "m"}}),
+        json!({"put": {"type": "Mesh", "name": "m", "mtls": mtls}}),
+        json!({"put": {"type": "Mesh", "name": "m", "constraints": constraints}}),
+        json!({"delete": {"type": "Mesh", "name": "m"}}),
+        json!({"put": {"type": "MeshIdentity", "mesh": "m", "name": "i", "spec": identity}}),
+        json!({"delete": {"type": "MeshIdentity", "mesh": "m", "name": "i"}}),
+        json!({"put": {"type": "MeshExternalService", "mesh": "m", "name": "e", "spec": external}}),
+        json!({"delete": {"type": "MeshExternalService", "mesh": "m", "name": "e"}}),
+        json!({"put": {"type": "Dataplane", "mesh": "m", "name": "d", "networking": networking}}),
+        json!({"put": {"type": "Secret", "mesh": "m", "name": "s", "data": "YQ=="}}),
+        json!({"put": {"type": "Secret", "mesh": "m", "name": "s", "data": "Yg=="}}),
+        json!({"put": {"type": "Secret", "mesh": "m", "name": "s", "data": "Yg==",
+            "labels": display_name}}),
+        json!({"delete": {"type": "Secret", "mesh": "m", "name": "s"}}),
+    ]
+}
+
+/// Admits the only operation of `request` as a PUT or DELETE does, which adds fewer checks than a
+/// transaction.
+fn admit_single(
+    api: &Api,
+    snapshot: &Snapshot,
+    request: &TransactionRequest,
+) -> Result<higuma_model::AdmittedChange, Rejection> {
+    let now = Timestamp(snapshot.version().cast_signed());
+    let admission = Admission {
+        snapshot,
+        role: &api.role,
+        id: snapshot.request_id(now, 0),
+        now,
+        strict: true,
+        disable_mtls: false,
+        loopback: api.loopback,
+    };
+    let op = &request.ops[0];
+    let mut admitted = match &op.change {
+        Change::Put { document, .. } => admission.put(document.clone(), None)?,
+        Change::Delete => admission.delete(&op.key, None)?,
+    };
+    for ca in admitted.ca_requests.clone() {
+        admitted.provide_ca(&ca.mesh, &ca.backend, b"certificate", b"key");
+    }
+    Ok(admitted)
+}
+
+/// Returns `start` and every state that one or two of `requests` lead to.
+fn nearby_states(api: &Api, start: &Snapshot, requests: &[TransactionRequest]) -> Vec<Snapshot> {
+    let mut states = vec![start.clone()];
+    let mut visited = 0;
+    for _ in 0..2 {
+        let frontier = states[visited..].to_vec();
+        visited = states.len();
+        for state in &frontier {
+            for request in requests {
+                let admitted = admit_single(api, state, request).ok();
+                if let Some(transaction) = admitted.and_then(|admitted| admitted.transaction) {
+                    states.push(preview(state, &transaction).expect("was just admitted"));
+                }
+            }
+        }
+    }
+    states
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn outdated_admission_is_applied_only_if_current_admission_agrees() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let api = Api { role: Role::Standalone("solo".into()), ..api(&dir).await };
+    let operations = interacting_operations();
+    let mut requests = Vec::new();
+    for operation in &operations {
+        let body = json!({"operations": [operation]});
+        let ops = request::parse(body, &api.role, true, 1).expect("well-formed");
+        let origin = Origin::default();
+        requests.push(TransactionRequest {
+            ops,
+            query: Query::default(),
+            idempotency_key: None,
+            origin,
+        });
+    }
+
+    let mut empty = Snapshot::new(ClusterId(1));
+    while empty.cluster_version() < ClusterVersion::READ_SETS {
+        empty.upgrade(empty.cluster_version().next());
+    }
+
+    let mut applied = vec![0; requests.len()];
+    for outdated in nearby_states(&api, &empty, &requests) {
+        let later_states = nearby_states(&api, &outdated, &requests);
+        for (index, request) in requests.iter().enumerate() {
+            let Some(checks) = read_set(&outdated, &api.role, &request.intents()) else { continue };
+            let Ok(admitted) = admit_single(&api, &outdated, request) else { continue };
+            let Some(mut transaction) = admitted.transaction else { continue };
+            transaction.checks.extend(checks);
+
+            for current in &later_states {
+                let Ok(actual) = preview(current, &transaction) else { continue };
+                applied[index] += 1;
+
+                let operation = &operations[index];
+                let expected = admit_single(&api, current, request)
+                    .unwrap_or_else(|error| panic!("{operation} was applied despite: {error}"));
+                assert_eq!(admitted.created, expected.created, "{operation}");
+                let expected = match &expected.transaction {
+                    Some(transaction) => preview(current, transaction).expect("was just admitted"),
+                    None => current.clone(),
+                };
+                assert_eq!(contents(&actual), contents(&expected), "{operation}");
+            }
+        }
+    }
+
+    for (operation, count) in operations.iter().zip(applied) {
+        let needs_current_state = operation["delete"]["type"] == "Mesh";
+        assert_eq!(count == 0, needs_current_state, "{operation} was applied {count} times");
+    }
 }

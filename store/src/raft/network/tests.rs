@@ -19,6 +19,11 @@ fn transport(address: &str) -> Transport {
     Transport { node: 1, members: members.into(), has_listener: true, tls: None }
 }
 
+fn network(address: &str) -> Network {
+    let links = Links::new(transport(address), ClusterId(1));
+    Network { links: Arc::new(links), log: LogReader::default() }
+}
+
 #[tokio::test]
 async fn replaces_unresponsive_connection() {
     let dir = tempfile::tempdir().unwrap();
@@ -56,7 +61,7 @@ async fn replaces_unresponsive_connection() {
 
 #[tokio::test]
 async fn prefers_configured_address_over_logged_address() {
-    let mut network = Network { transport: transport("127.0.0.1:2"), cluster: ClusterId(1) };
+    let mut network = network("127.0.0.1:2");
     let logged_peer = Peer { address: "no address".to_owned() };
     assert!(network.new_client(2, &logged_peer).await.client.is_ok());
 }
@@ -67,7 +72,7 @@ async fn prefers_configured_address_over_logged_address() {
 async fn connects_only_when_append_is_ready() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let mut network = Network { transport: transport(&address), cluster: ClusterId(1) };
+    let mut network = network(&address);
     let mut connection = network.new_client(2, &Peer { address }).await;
     let (mut append_tx, appends) = futures::channel::mpsc::channel(1);
     let option = RPCOption::new(Duration::from_millis(100));

@@ -375,3 +375,34 @@ async fn replaces_lost_node_at_same_address() {
     let state = stores[&2].read(Consistency::AtLeast(version)).await.unwrap();
     assert_eq!(state.content_hash(), new.snapshot().content_hash());
 }
+
+/// Either removal leaves two of three voters running, but both would leave one of two.
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_removals_keep_quorum() {
+    let env = TestCluster::new(4);
+    let mut stores = env.open_all().await;
+    retry(async || stores[&1].transfer_leader(Some(1)).await).await;
+    stores.remove(&4).unwrap().shutdown().await;
+    let admin = &stores[&1];
+    write(admin, &put(1, "before", "{}")).await;
+
+    let (first, second) = tokio::join!(admin.remove(2), admin.remove(3));
+    assert!(first.is_ok() != second.is_ok(), "{first:?}, {second:?}");
+    let reason = expect_rejection(first.and(second));
+    assert!(reason.contains("the cluster would lose quorum"), "{reason}");
+    admin.write(&put(2, "after", "{}")).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn membership_change_without_quorum_can_be_retried() {
+    let env = TestCluster::new(3);
+    let mut stores = env.open_all().await;
+    retry(async || stores[&1].transfer_leader(Some(1)).await).await;
+    let admin = stores.remove(&1).unwrap();
+    for store in stores.into_values() {
+        store.shutdown().await;
+    }
+
+    let result = admin.remove(3).await;
+    assert!(matches!(result, Err(AdminError::Unavailable(_))), "{result:?}");
+}

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use higuma_model::{ClusterVersion, SecretBytes};
-use higuma_store::{AdminError, Retention, SupportedVersions, UnsupportedVersion, WRITE_TIMEOUT};
+use higuma_store::{AdminError, Retention, SupportedVersions, UnsupportedVersion};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -26,7 +26,11 @@ async fn write_until_stopped(store: Store, stop: CancellationToken) -> BTreeSet<
         write(&store, &put(number, &name, "{}")).await;
         // The limit allows for several elections on a loaded machine.
         let elapsed = started.elapsed();
-        assert!(elapsed < WRITE_TIMEOUT, "node {}: {name} took {elapsed:?}", store.node());
+        assert!(
+            elapsed < Timers::default().request_timeout(),
+            "node {}: {name} took {elapsed:?}",
+            store.node()
+        );
         written.insert(Key::mesh_resource(&name));
         interval.tick().await;
     }

@@ -16,8 +16,7 @@ async fn survives_leader_crash_and_full_restart() -> Result<()> {
     let addresses =
         [&leader, "global-1", "global-2"].map(|node| Ok(lab.address(node)?.to_string()));
     let servers = addresses.into_iter().collect::<Result<Vec<_>>>()?.join(",");
-    let write = || apply(&lab, &mesh("after"), "--server").args([&servers]).ok();
-    eventually("a write succeeds", write).await?;
+    apply(&lab, &mesh("after"), "--server").args([&servers]).ok().await?;
     let cluster = lab.cli("inspect cluster").json().await?;
     assert_ne!(cluster["leader"].as_u64(), lab.node(&leader)?.id());
     lab.cli("get meshes").prints("after").await?;
@@ -75,25 +74,6 @@ async fn wait_voters(lab: &Lab, ids: &[u64]) -> Result<()> {
     .await
 }
 
-/// Runs a command that adds a node. Retries only if the node is too slow to persist the cluster ID,
-/// and after that while it replaces its listener.
-async fn admit(lab: &Lab, args: &str) -> Result<Output> {
-    let was_slow = Cell::new(false);
-    eventually("the new node responds", || async {
-        match lab.cli(args).ok().await {
-            Err(error) if error.to_string().contains("timed out sending") => {
-                was_slow.set(true);
-                Err(error)
-            }
-            Err(error) if was_slow.get() && error.to_string().contains("is unreachable") => {
-                Err(error)
-            }
-            result => Ok(result),
-        }
-    })
-    .await?
-}
-
 #[tokio::test]
 async fn replaces_adds_and_removes_members() -> Result<()> {
     let lab = Lab::loopback(Topology::new().globals(3).spare_globals(2)).await?;
@@ -117,7 +97,7 @@ async fn replaces_adds_and_removes_members() -> Result<()> {
     lab.wait_for_log("global-4", "waiting to be added").await?;
     // The command is idempotent.
     for _ in 0..2 {
-        admit(&lab, &replace).await?.assert_stdout("node 4 replaced node 3 as a voter: 3 voters");
+        lab.cli(&replace).ok().await?.assert_stdout("node 4 replaced node 3 as a voter: 3 voters");
         wait_voters(&lab, &[1, 2, 4]).await?;
     }
 
@@ -130,7 +110,7 @@ async fn replaces_adds_and_removes_members() -> Result<()> {
     lab.start("global-5").await?;
     lab.wait_for_log("global-5", "waiting to be added").await?;
     let add = format!("cluster add 5 --address {}:5684", lab.address("global-5")?);
-    admit(&lab, &add).await?.assert_stdout("node 5 is now a voter: 4 voters, quorum is 3");
+    lab.cli(&add).ok().await?.assert_stdout("node 5 is now a voter: 4 voters, quorum is 3");
     lab.restart("global-5").await?;
     wait_voters(&lab, &[1, 2, 4, 5]).await?;
     lab.cli("cluster remove 5").prints("node 5 removed: 3 voters, quorum is 2").await?;

@@ -54,9 +54,7 @@ fn topology() -> Topology {
         };
         topology = topology.workload(zone_of(service), workload).spare();
     }
-    // The load saturates two cores, where a heartbeat takes longer than the default timers allow.
-    let timers = Settings::new().flag("--heartbeat-ms", 500).flag("--election-min-ms", 1000);
-    topology.configure("remote", timers.flag("--election-max-ms", 1500)).manifests(&[])
+    topology.manifests(&[])
 }
 
 impl Migration {
@@ -110,7 +108,6 @@ impl Migration {
             .args(["-eo", "pipefail", "-c", &script])
             .env("PATH", format!("{}/bin:{path}", dir.display()))
             .env("HOME", dir)
-            .env("HIGUMA_API_TIMEOUT", "90s")
             .env("XDG_CONFIG_HOME", dir)
             .env("KUMA_DIR", dir.join("kuma"))
             .env("HIGUMA_KUMA_TOKEN_FILE", dir.join("kuma/admin.token"))

@@ -1,0 +1,170 @@
+//! The connections to each peer, and what this node has observed on them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use higuma_model::ClusterId;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use tonic::{Response, Status};
+
+use super::network::{Client, Transport};
+use super::types::{LogId, NodeId};
+use crate::store::lock;
+
+/// Maximum unanswered heartbeats per peer. It covers all concurrent read rounds, and leaves most
+/// of a connection's 256 streams for votes and status requests.
+const MAX_PENDING_HEARTBEATS: usize = 96;
+
+/// The links to all peers. They outlive terms, so a failover waits for no handshake.
+pub(crate) struct Links {
+    pub(super) transport: Transport,
+    pub(super) cluster: ClusterId,
+    by_node: Mutex<BTreeMap<NodeId, Arc<Link>>>,
+}
+
+impl Links {
+    pub(crate) fn new(transport: Transport, cluster: ClusterId) -> Self {
+        Self { transport, cluster, by_node: Mutex::default() }
+    }
+
+    /// Returns a member's address. The configured one takes precedence over the one in the log,
+    /// because the member may have moved.
+    pub(super) fn address<'a>(&'a self, id: NodeId, logged: &'a str) -> &'a str {
+        self.transport.members.get(&id).map_or(logged, String::as_str)
+    }
+
+    /// Returns the link to a peer, replacing it if the address has changed.
+    pub(super) fn get(
+        &self,
+        id: NodeId,
+        address: &str,
+    ) -> Result<Arc<Link>, tonic::transport::Error> {
+        let mut links = lock(&self.by_node);
+        if let Some(link) = links.get(&id)
+            && link.address == address
+        {
+            return Ok(link.clone());
+        }
+
+        let link = Arc::new(Link {
+            address: address.to_owned(),
+            control: self.transport.client(id, address, Some(self.cluster))?,
+            bulk: self.transport.client(id, address, Some(self.cluster))?,
+            heartbeat_permits: Arc::new(Semaphore::new(MAX_PENDING_HEARTBEATS)),
+            observed: Mutex::default(),
+        });
+        links.insert(id, link.clone());
+        Ok(link)
+    }
+
+    pub(super) fn remove(&self, id: NodeId) {
+        lock(&self.by_node).remove(&id);
+    }
+}
+
+/// Two connections to one peer, so that small messages never queue behind large ones.
+pub(crate) struct Link {
+    address: String,
+    /// Carries votes, heartbeats, and requests for the status or a read index.
+    pub(super) control: Client,
+    /// Carries entries, forwarded writes and the control plane's queries.
+    pub(super) bulk: Client,
+    pub(super) heartbeat_permits: Arc<Semaphore>,
+    pub(super) observed: Mutex<Observations>,
+}
+
+impl Link {
+    /// Awaits a request that the peer answers from memory, and records its round trip or failure.
+    pub(super) async fn measure<T>(
+        &self,
+        timeout: Duration,
+        request: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, Status> {
+        let sent = Instant::now();
+        lock(&self.observed).waiting_since.get_or_insert(sent);
+
+        let result = with_timeout(timeout, request).await;
+        let mut observed = lock(&self.observed);
+        match &result {
+            Ok(_) => observed.record_response(sent),
+            Err(status) => observed.record_failure(sent, status.message()),
+        }
+        result
+    }
+
+    /// Returns why the peer is unreachable: its last request failed, or it has been silent for
+    /// `timeout`.
+    pub(super) fn unreachable_reason(&self, timeout: Duration) -> Option<String> {
+        let observed = lock(&self.observed);
+        if observed.error.is_some() {
+            return observed.error.clone();
+        }
+
+        let silence = observed.waiting_since?.elapsed();
+        (silence >= timeout).then(|| format!("no response for {} ms", silence.as_millis()))
+    }
+}
+
+/// Awaits a response, and reports a timeout as a status.
+pub(super) async fn with_timeout<T>(
+    timeout: Duration,
+    request: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, Status> {
+    let Ok(response) = tokio::time::timeout(timeout, request).await else {
+        let message = format!("no response within {} ms", timeout.as_millis());
+        return Err(Status::deadline_exceeded(message));
+    };
+    Ok(response?.into_inner())
+}
+
+/// What this node knows about a peer.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Observations {
+    /// When the first request after the last response was sent.
+    waiting_since: Option<Instant>,
+    last_response: Option<Instant>,
+    error: Option<String>,
+    /// The time of the first response after the last failure.
+    pub(super) reachable_since: Option<Instant>,
+    /// A moving average of the round-trip time.
+    pub(super) round_trip: Option<Duration>,
+    /// The duration of the peer's latest log sync.
+    pub(super) sync_time: Option<Duration>,
+    pub(super) is_disk_low: bool,
+    /// The members that the peer cannot reach.
+    pub(super) unreachable: Vec<NodeId>,
+    /// The peer's last entry when it voted for this node.
+    pub(super) last_entry_at_vote: Option<LogId>,
+}
+
+impl Observations {
+    fn record_response(&mut self, sent: Instant) {
+        let now = Instant::now();
+        let sample = now - sent;
+        self.round_trip = Some(match self.round_trip {
+            Some(average) => (average * 3 + sample) / 4,
+            None => sample,
+        });
+
+        self.waiting_since = None;
+        self.error = None;
+        self.last_response = Some(now);
+        self.reachable_since.get_or_insert(now);
+    }
+
+    fn record_failure(&mut self, sent: Instant, error: &str) {
+        // A request from before an outage can time out after the peer has recovered.
+        if self.last_response.is_some_and(|responded| responded > sent) {
+            return;
+        }
+        self.error = Some(error.to_owned());
+        self.reachable_since = None;
+    }
+
+    /// Records a sync time from the wire, where 0 means that it is unknown.
+    pub(super) fn record_sync_time(&mut self, micros: u64) {
+        self.sync_time = (micros > 0).then(|| Duration::from_micros(micros));
+    }
+}
