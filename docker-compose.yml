@@ -49,7 +49,7 @@ services:
   setup:
     <<: *container
     labels: {higuma.role: setup}
-    command: apply -f /lab/meshes.yaml --api-timeout 60s
+    command: apply -f /lab/meshes.yaml
     volumes: [*files]
     network_mode: service:global-1 # The plaintext REST API listens on loopback only.
     depends_on: {global-1: {condition: service_healthy}}

@@ -38,6 +38,8 @@ pub struct MemberHealth {
     pub round_trip: Option<Duration>,
     /// The duration of the latest log sync, or of the current one if that is already longer.
     pub sync_time: Option<Duration>,
+    /// The last log entry that the member has synced.
+    pub synced_index: Option<u64>,
     /// The reason why the member cannot help to commit a write.
     pub problem: Option<String>,
     /// The members that respond to the leader, but not to this member.
@@ -65,6 +67,7 @@ impl From<ClusterHealth> for proto::ClusterHealth {
                 id,
                 round_trip_micros: member.round_trip.map(micros),
                 sync_micros: member.sync_time.map(micros),
+                synced_index: member.synced_index,
                 problem: member.problem,
                 unreachable_peers: member.unreachable_peers,
             });
@@ -80,6 +83,7 @@ impl From<proto::ClusterHealth> for ClusterHealth {
             let health = MemberHealth {
                 round_trip: member.round_trip_micros.map(Duration::from_micros),
                 sync_time: member.sync_micros.map(Duration::from_micros),
+                synced_index: member.synced_index,
                 problem: member.problem,
                 unreachable_peers: member.unreachable_peers,
             };

@@ -101,8 +101,8 @@ fn encode_health(encoder: &mut DescriptorEncoder<'_>, health: &ClusterHealth) ->
     };
     encode_members(
         "higuma_store_member_healthy",
-        "Whether the member can help to commit a write",
-        |member| Some(f64::from(member.problem.is_none())),
+        "Whether the member can help to commit a write and to elect a leader",
+        |member| Some(f64::from(member.problem.is_none() && member.unreachable_peers.is_empty())),
     )?;
     encode_members(
         "higuma_store_member_round_trip_seconds",

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::{Cluster, ClusterHealth, Member, MemberState, MemberStateError};
+use crate::cluster::{Cluster, ClusterHealth, Member, MemberHealth, MemberState, MemberStateError};
 use crate::history::{History, HistoryWriter};
 use crate::latency::{LatencyCounts, LatencyHistogram};
 use crate::options::{NodeId, Timers};
@@ -242,6 +242,25 @@ impl Store {
             result: result.clone(),
         });
         result
+    }
+
+    /// Returns the [`cluster`](Self::cluster) once every member has synced the entries that this node
+    /// has applied, or the leader has found a problem with it. After a write, this reveals a disk
+    /// that hangs.
+    pub async fn cluster_after_sync(&self) -> Cluster {
+        let index = self.raft_node().applied.borrow().index;
+        let is_settled =
+            |member: &MemberHealth| member.problem.is_some() || member.synced_index >= Some(index);
+
+        // The leader reports a member after its own timeout, so this one is only a safeguard.
+        let deadline = Instant::now() + self.timers().request_timeout();
+        loop {
+            let cluster = self.cluster().await;
+            if cluster.health.members.values().all(is_settled) || Instant::now() >= deadline {
+                return cluster;
+            }
+            tokio::time::sleep(self.timers().heartbeat).await;
+        }
     }
 
     /// Proposes a command until it is applied on this node. The command must be idempotent, as a

@@ -28,9 +28,10 @@ pub enum InboxError {
 /// The destination of received batches.
 #[tonic::async_trait]
 pub trait Inbox: Send + Sync + 'static {
-    /// Durably writes a batch and its position in one transaction. A batch at or below the stored
-    /// position is a replay and has no effect. If the stream closes, the future is dropped; the
-    /// batch may still be written, and is resent otherwise.
+    /// Durably writes a batch and its position in one transaction. A batch below the stored position
+    /// is a replay and has no effect. So is one at that position, unless it comes from a zone, whose
+    /// batches can share a position. If the stream closes, the future is dropped; the batch may
+    /// still be written, and is resent otherwise.
     async fn apply(&self, batch: Batch) -> Result<(), InboxError>;
 
     /// Waits until this node has applied everything committed before the call, and returns its

@@ -30,7 +30,7 @@ impl Lab {
             for Process { node, .. } in &servers {
                 if node.id() == Some(1) && (node.zone.is_none() || !topology.has_global()) {
                     let cluster = node.zone.as_deref().unwrap_or("global");
-                    let apply = self.cli_at(cluster, "apply --yes -f - --api-timeout 60s");
+                    let apply = self.cli_at(cluster, "apply --yes -f -");
                     apply.stdin(&manifests).ok().await?;
                 }
             }

@@ -9,6 +9,8 @@ use higuma_tokens::{TokenError, VerifiedCredential};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Uri, Version, header};
 
+use crate::api::now;
+use crate::error::ApiError;
 use crate::roles::{Access, MeshScope, Roles, User};
 
 /// Built-in users and groups, named as in Kuma.
@@ -117,6 +119,12 @@ impl Caller {
     /// Checks that the caller's token is still valid.
     pub(crate) fn revalidate(&self, snapshot: &Snapshot, now: Timestamp) -> Result<(), TokenError> {
         self.token().map_or(Ok(()), |token| token.check(snapshot, now))
+    }
+
+    /// Fails with 401 if the caller's token is revoked in `snapshot`, or has expired.
+    pub(crate) fn require_valid_token(&self, snapshot: &Snapshot) -> Result<(), ApiError> {
+        let validated = self.revalidate(snapshot, now());
+        validated.map_err(|error| ApiError::unauthenticated(error.to_string()))
     }
 
     fn user(&self) -> User<'_> {

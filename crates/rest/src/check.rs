@@ -43,7 +43,8 @@ pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
     // The status follows the write, so that it shows the write's sync times.
     let probe = async {
         let write = api.store.probe_write().await;
-        (write.err(), cluster::status(api).await)
+        let cluster = api.store.cluster_after_sync().await;
+        (write.err(), cluster::describe(api, &cluster))
     };
     let ((write_error, cluster), (), versions, policies) =
         tokio::join!(probe, api.progress.refresh(), versions(api, &state), policies);

@@ -60,7 +60,11 @@ pub(crate) async fn cluster(Call { api, .. }: Call) -> ApiResponse {
 
 /// Returns the status that each member reports.
 pub(crate) async fn status(api: &Api) -> Cluster {
-    let (cluster, snapshot) = (api.store.cluster().await, api.store.snapshot());
+    describe(api, &api.store.cluster().await)
+}
+
+pub(crate) fn describe(api: &Api, cluster: &higuma_store::Cluster) -> Cluster {
+    let snapshot = api.store.snapshot();
     let diverged = cluster.divergences().into_iter();
     Cluster {
         cluster_id: cluster.id.to_string(),
@@ -71,7 +75,7 @@ pub(crate) async fn status(api: &Api) -> Cluster {
         epoch: format!("{:016x}", api.store.local_state().epoch),
         cluster_version: snapshot.cluster_version().0,
         failure_tolerance: cluster.health.failure_tolerance,
-        members: cluster.members.iter().map(|it| member(&cluster, it)).collect(),
+        members: cluster.members.iter().map(|it| member(cluster, it)).collect(),
         secrets: secrets(&snapshot),
         diverged: diverged
             .map(|it| Divergence { version: it.version, members: it.members.into_iter().collect() })

@@ -5,16 +5,18 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use higuma_api::User;
+use higuma_model::Snapshot;
 use higuma_serve::Permit;
+use higuma_store::Consistency;
 use http::StatusCode;
 use http::request::Parts;
 
 use crate::api::{Api, Shared, now};
 use crate::caller::Caller;
-use crate::error::ApiError;
-use crate::permission::RequiredPermission;
+use crate::error::{Action, ApiError};
+use crate::permission::{RequiredPermission, Rule};
 use crate::response::ApiResponse;
-use crate::{body, cluster, tokens};
+use crate::{body, cluster, routes, tokens};
 
 /// Total bytes of in-flight requests from token users, and the minimum charge per request. Together
 /// they match the store's limits of 64 MiB and 1,024 pending writes.
@@ -22,18 +24,57 @@ pub(crate) const REQUEST_BUDGET: usize = 64 << 20;
 const MIN_CHARGE: usize = 64 << 10;
 
 pub(crate) async fn guard(State(api): Shared, request: Request, next: Next) -> Response {
+    serve(&api, request, next).await.unwrap_or_else(IntoResponse::into_response)
+}
+
+async fn serve(api: &Api, request: Request, next: Next) -> Result<Response, ApiError> {
     let (mut parts, body) = request.into_parts();
-    match authenticate(&api, &parts).and_then(|caller| authorize(&caller, &parts).map(|()| caller))
-    {
-        Ok(caller) => {
-            let _permit = match charge(&api, &caller, &parts, &body) {
-                Ok(permit) => permit,
-                Err(error) => return error.into_response(),
-            };
-            parts.extensions.insert(caller);
-            next.run(Request::from_parts(parts, body)).await
+    let caller = authenticate(api, &parts).await?;
+    authorize(&caller, &parts)?;
+    let _permit = charge(api, &caller, &parts, &body)?;
+
+    let check = RevocationCheck::for_request(&caller, &parts);
+    if check == RevocationCheck::BeforeHandler {
+        let read = api.store.read(Consistency::Linearizable).await;
+        let snapshot = read.map_err(|error| (Action::Authenticate, error))?;
+        caller.require_valid_token(&snapshot)?;
+    }
+
+    parts.extensions.insert(caller.clone());
+    let response = next.run(Request::from_parts(parts, body)).await;
+
+    if check == RevocationCheck::AfterHandler {
+        caller.require_valid_token(&api.store.snapshot())?;
+    }
+    Ok(response)
+}
+
+/// When a token is checked again. It is verified against this node's state, which may lack a
+/// revocation that another node has already acknowledged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RevocationCheck {
+    /// The caller has no token, or the request is an optimistic write, whose attempts each check it.
+    Skip,
+    /// After a linearizable read of its own.
+    BeforeHandler,
+    /// Against a state that is at least as new as the one that the handler read.
+    AfterHandler,
+}
+
+impl RevocationCheck {
+    fn for_request(caller: &Caller, parts: &Parts) -> Self {
+        if caller.token().is_none() {
+            return Self::Skip;
         }
-        Err(error) => error.into_response(),
+        if parts.method.is_safe() {
+            return Self::AfterHandler;
+        }
+
+        let rule = routes::find(&parts.method, parts.uri.path()).map(|(route, _)| route.rule);
+        match rule {
+            Some(Rule::Put | Rule::Delete | Rule::AnyWrite) => Self::Skip,
+            _ => Self::BeforeHandler,
+        }
     }
 }
 
@@ -62,10 +103,21 @@ fn charge(
 }
 
 /// Identifies the caller. A token takes precedence over a loopback address.
-fn authenticate(api: &Api, parts: &Parts) -> Result<Caller, ApiError> {
-    let token_caller =
-        tokens::caller(&parts.headers, &api.store.snapshot(), now(), api.localhost_is_admin)?;
-    let mut caller = match token_caller {
+async fn authenticate(api: &Api, parts: &Parts) -> Result<Caller, ApiError> {
+    let verify =
+        |state: &Snapshot| tokens::caller(&parts.headers, state, now(), api.localhost_is_admin);
+    let local = api.store.snapshot();
+    let mut verified = verify(&local);
+
+    // Another node may have created the key just now. Without a quorum, the token is rejected.
+    if verified.is_err()
+        && tokens::has_unknown_key(&parts.headers, &local, now())
+        && let Ok(current) = api.store.read(Consistency::Linearizable).await
+    {
+        verified = verify(&current);
+    }
+
+    let mut caller = match verified? {
         Some(caller) => caller,
         None if api.localhost_is_admin => Caller::from_address(parts),
         None => Caller::anonymous(),

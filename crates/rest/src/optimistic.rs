@@ -10,6 +10,7 @@ use higuma_model::{ApplyRejection, Check, Intent, Snapshot, read_set};
 use higuma_store::{Consistency, WriteError};
 
 use crate::api::Api;
+use crate::caller::Caller;
 use crate::error::{Action, ApiError};
 use crate::mutant::Mutant;
 use crate::response::ApiResponse;
@@ -63,9 +64,10 @@ impl Attempt {
 }
 
 /// Runs `attempt` on the `local` basis if there is one, and then after linearizable reads, until its
-/// result is final.
+/// result is final. The caller's token must be valid in the state that the result rests on.
 pub(crate) async fn write<F>(
     api: &Api,
+    caller: &Caller,
     action: Action,
     local: Option<Basis>,
     attempt: impl Fn(Basis) -> F,
@@ -73,6 +75,8 @@ pub(crate) async fn write<F>(
 where
     F: Future<Output = Result<Attempt, ApiError>>,
 {
+    // The read set includes the revocations, so it protects this check too.
+    let local = local.filter(|basis| caller.require_valid_token(&basis.snapshot).is_ok());
     if let Some(basis) = local {
         let trusts_local_state = Mutant::active(api.mutant) == Some(Mutant::StaleAdmission);
         match attempt(basis).await {
@@ -88,6 +92,8 @@ where
     loop {
         let read = api.store.read(Consistency::Linearizable).await;
         let snapshot = read.map_err(|error| (action, error))?;
+        caller.require_valid_token(&snapshot)?;
+
         match attempt(Basis { snapshot, checks: Vec::new() }).await? {
             Attempt::Unwritten(response) | Attempt::Committed(response) => return Ok(response),
             Attempt::Conflict(_) if attempts < MAX_ATTEMPTS => attempts += 1,

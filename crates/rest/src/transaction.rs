@@ -65,7 +65,7 @@ pub(crate) async fn transactions(
         .map_err(|violations| ApiError::invalid(ACTION, violations))?;
     authorize(&caller, &ops)?;
     let origin = origin::from_request(api, ACTION, parts)?;
-    apply(api, &TransactionRequest { ops, query, idempotency_key, origin }).await
+    apply(api, &caller, &TransactionRequest { ops, query, idempotency_key, origin }).await
 }
 
 /// Authorizes every operation before any is admitted.
@@ -88,13 +88,17 @@ struct TransactionRequest {
     origin: Origin,
 }
 
-async fn apply(api: &Api, request: &TransactionRequest) -> Result<ApiResponse, ApiError> {
+async fn apply(
+    api: &Api,
+    caller: &Caller,
+    request: &TransactionRequest,
+) -> Result<ApiResponse, ApiError> {
     // A dry run writes no entry that could carry checks, and a bulk entry has no room for more.
     let mut local = None;
     if !request.query.dry_run && !request.query.bulk {
         local = Basis::local(api, &request.intents());
     }
-    optimistic::write(api, ACTION, local, |basis| attempt(api, request, basis)).await
+    optimistic::write(api, caller, ACTION, local, |basis| attempt(api, request, basis)).await
 }
 
 /// Admits the request against one snapshot and writes it.

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use crate::api::{Api, now};
 use crate::body;
+use crate::caller::Caller;
 use crate::error::{Action, ApiError};
 use crate::expiry::mesh_warnings;
 use crate::idempotency::{IdempotencyKey, effect, modified_at};
@@ -58,7 +59,8 @@ pub(crate) async fn put(
 
     let admit = |admission: &Admission<'_>| admission.put(document.clone(), precondition);
     let local = Basis::local(api, &[Intent::Put(key)]);
-    optimistic::write(api, action, local, |basis| write.attempt(api, basis, &admit)).await
+    let caller = Caller::from_request(request);
+    optimistic::write(api, &caller, action, local, |basis| write.attempt(api, basis, &admit)).await
 }
 
 pub(crate) async fn delete(api: &Api, key: &Key, request: &Parts) -> Result<ApiResponse, ApiError> {
@@ -79,7 +81,8 @@ pub(crate) async fn delete(api: &Api, key: &Key, request: &Parts) -> Result<ApiR
         }
     };
     let local = Basis::local(api, &[Intent::Delete(key)]);
-    optimistic::write(api, action, local, |basis| write.attempt(api, basis, &admit)).await
+    let caller = Caller::from_request(request);
+    optimistic::write(api, &caller, action, local, |basis| write.attempt(api, basis, &admit)).await
 }
 
 impl WriteRequest<'_> {

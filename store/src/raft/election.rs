@@ -47,6 +47,24 @@ struct Transfer {
     started: Instant,
 }
 
+/// This node's first campaign since it last heard from a leader. Later ones break no tie, so a node
+/// that cannot win blocks no other.
+struct FirstCampaign {
+    node: NodeId,
+    age: Duration,
+    last_entry: Option<LogId>,
+}
+
+impl FirstCampaign {
+    /// Returns whether this campaign wins against a pre-vote that crossed it in flight. Granting both
+    /// would split the vote, which is likely if a round trip is as long as the spread of the timeouts.
+    fn takes_precedence_over(&self, request: &VoteRequest<Types>, timers: Timers) -> bool {
+        self.age < timers.election_min / 2
+            && self.last_entry == request.last_log_id
+            && self.node < request.vote.leader_id.voted_for
+    }
+}
+
 /// The part of the Raft core's state that elections depend on.
 struct VoterState {
     vote: Vote,
@@ -154,17 +172,17 @@ impl Elections {
         self.raft.vote(request).await
     }
 
-    /// Returns whether this node's campaign takes precedence over one that crossed it in flight.
-    /// Granting both would split the vote, which is likely if a round trip is as long as the spread
-    /// of the timeouts. Only a first campaign counts, so a node that cannot win blocks no other.
     fn wins_tie(&self, request: &VoteRequest<Types>, state: &VoterState) -> bool {
         let Some(started) = lock(&self.events).first_campaign else {
             return false;
         };
 
-        started.elapsed() < self.timers.election_min / 2
-            && request.last_log_id == state.last_entry
-            && *self.raft.node_id() < request.vote.leader_id.voted_for
+        let campaign = FirstCampaign {
+            node: *self.raft.node_id(),
+            age: started.elapsed(),
+            last_entry: state.last_entry,
+        };
+        campaign.takes_precedence_over(request, self.timers)
     }
 
     /// Asks `target` to take over. This node accepts no more writes in its term.
@@ -238,5 +256,43 @@ impl Elections {
             state.silence = state.silence.min(heartbeat.elapsed());
         }
         Ok(state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::testing::log_id;
+
+    use super::*;
+
+    const CROSSED: Duration = Duration::from_millis(150);
+
+    fn campaign(node: NodeId, age: Duration, last_index: u64) -> FirstCampaign {
+        FirstCampaign { node, age, last_entry: Some(log_id::<Types>(1, 3, last_index)) }
+    }
+
+    fn denies(own: &FirstCampaign, other: &FirstCampaign) -> bool {
+        let request = VoteRequest::new(Vote::new(2, other.node), other.last_entry);
+        own.takes_precedence_over(&request, Timers::default())
+    }
+
+    #[test]
+    fn lower_node_id_wins_crossed_pre_votes() {
+        let first = campaign(1, CROSSED, 10);
+        let second = campaign(2, CROSSED, 10);
+
+        assert!(denies(&first, &second));
+        assert!(!denies(&second, &first));
+    }
+
+    #[test]
+    fn campaign_that_cannot_win_blocks_no_other() {
+        let other = campaign(2, CROSSED, 10);
+
+        let behind = campaign(1, CROSSED, 9);
+        assert!(!denies(&behind, &other));
+
+        let unanswered = campaign(1, Timers::default().election_min, 10);
+        assert!(!denies(&unanswered, &other));
     }
 }

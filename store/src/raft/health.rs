@@ -6,6 +6,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
+use super::link::Observations;
 use super::membership::is_quorum;
 use super::network::REMOVED_KEY;
 use super::node::RaftNode;
@@ -72,22 +73,37 @@ impl RaftNode {
                 pending.insert(*id, older.copied().unwrap_or(newest));
             }
         }
+
+        for (id, link) in self.membership.links() {
+            let mut observed = lock(&link.observed);
+            observed.is_replication_blocked =
+                pending.get(&id).is_some_and(|entry| self.is_blocked(entry, &observed));
+        }
+    }
+
+    /// Returns whether an entry is overdue because its connection failed while the peer answered
+    /// heartbeats, as with a path MTU black hole. A slow link or disk breaks no connection.
+    fn is_blocked(&self, entry: &PendingEntry, observed: &Observations) -> bool {
+        let Some(failed) = observed.last_append_failure else {
+            return false;
+        };
+
+        let was_reachable = observed.reachable_since.is_some_and(|since| since < failed);
+        let is_overdue = entry.since.elapsed() > self.timers.leader_timeout();
+        was_reachable && is_overdue && entry.since < failed
     }
 
     pub(super) fn reset_replication_tracking(&self) {
         lock(&self.pending_entries).clear();
+        for link in self.membership.links().values() {
+            lock(&link.observed).is_replication_blocked = false;
+        }
     }
 
-    /// Returns whether a majority of the voters responds to this node.
-    pub(super) fn reaches_quorum(&self) -> bool {
-        let unreachable = self.membership.unreachable_peers();
-        if unreachable.is_empty() {
-            return true;
-        }
-
+    /// Returns whether this node can serve as the leader. If not, it lets the others replace it.
+    pub(super) fn can_lead(&self) -> bool {
         let config = self.raft.server_metrics().borrow_watched().membership_config.clone();
-        let reachable = config.voter_ids().filter(|id| !unreachable.contains_key(id));
-        is_quorum(config.membership(), &reachable.collect())
+        self.membership.can_lead(config.membership())
     }
 
     /// Returns the health of the cluster, or `None` if this node is not the leader.
@@ -96,12 +112,10 @@ impl RaftNode {
             return None;
         }
 
-        let mut low_disks = BTreeSet::new();
-        if self.disk_status.borrow().local.is_low {
-            low_disks.insert(self.node());
-        }
+        let low_disks = self.low_disks();
         let local = MemberHealth {
             sync_time: Some(self.log_counters.sync_time()),
+            synced_index: self.synced_index(self.node()),
             problem: self.replication_problem(self.node()),
             ..MemberHealth::default()
         };
@@ -121,12 +135,10 @@ impl RaftNode {
             if reachable_for > Some(self.timers.request_timeout()) {
                 settled.insert(id);
             }
-            if observed.is_disk_low {
-                low_disks.insert(id);
-            }
             let member = MemberHealth {
                 round_trip: observed.round_trip,
                 sync_time: observed.sync_time,
+                synced_index: self.synced_index(id),
                 problem: self.replication_problem(id),
                 unreachable_peers: observed.unreachable,
             };
@@ -147,6 +159,28 @@ impl RaftNode {
         let config = self.raft.server_metrics().borrow_watched().membership_config.clone();
         let failure_tolerance = failure_tolerance(config.membership(), self.node(), &members);
         Some(ClusterHealth { members, failure_tolerance })
+    }
+
+    /// Returns the members whose disks were nearly full when they last reported.
+    pub(super) fn low_disks(&self) -> BTreeSet<NodeId> {
+        let mut low_disks = BTreeSet::new();
+        if self.disk_status.borrow().local.is_low {
+            low_disks.insert(self.node());
+        }
+        for (id, link) in self.membership.links() {
+            if lock(&link.observed).is_disk_low {
+                low_disks.insert(id);
+            }
+        }
+        low_disks
+    }
+
+    /// Returns the last entry that a member has synced, if this node leads and knows it.
+    pub(super) fn synced_index(&self, id: NodeId) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let matched = metrics.replication.as_ref()?.get(&id)?;
+        matched.map(|entry| entry.index)
     }
 
     /// Describes a member that is too far behind to help commit a write in time.

@@ -58,7 +58,7 @@ impl Heartbeats {
             return Err(ReadIndexError::Unavailable(reason.to_owned()));
         };
 
-        let mut replies = self.broadcast(leadership.vote);
+        let mut replies = self.broadcast(&leadership);
         let mut confirmed = BTreeSet::from([*self.raft.node_id()]);
         while !is_quorum(leadership.membership.membership(), &confirmed) {
             let Some(peer) = replies.recv().await else {
@@ -91,8 +91,16 @@ impl Heartbeats {
 
     /// Sends a heartbeat to every peer. The channel yields the peers that accept it, and closes
     /// once all requests have completed.
-    fn broadcast(&self, vote: Vote) -> mpsc::Receiver<NodeId> {
-        let links = self.membership.links();
+    ///
+    /// If this node cannot lead, only the unreachable peers get one, to detect their return. The
+    /// others must be free to elect another leader.
+    fn broadcast(&self, leadership: &Leadership) -> mpsc::Receiver<NodeId> {
+        let vote = leadership.vote;
+        let mut links = self.membership.links();
+        if !self.membership.can_lead(leadership.membership.membership()) {
+            let unreachable = self.membership.unreachable_peers();
+            links.retain(|id, _| unreachable.contains_key(id));
+        }
         let (sender, receiver) = mpsc::channel(links.len().max(1));
 
         let mut requests = lock(&self.requests);
@@ -140,8 +148,9 @@ impl RaftNode {
                     break;
                 };
 
-                self.heartbeats.broadcast(leadership.vote);
-                if count.is_multiple_of(HEARTBEATS_PER_LOG_CHECK) {
+                self.heartbeats.broadcast(&leadership);
+                let may_send = self.can_lead() || self.knows_later_term(&leadership);
+                if may_send && count.is_multiple_of(HEARTBEATS_PER_LOG_CHECK) {
                     // This fails only once Raft has stopped, which the disk monitor reports.
                     let _ = self.raft.trigger().heartbeat().await;
                 }
@@ -149,6 +158,13 @@ impl RaftNode {
             }
             self.reset_replication_tracking();
         }
+    }
+
+    /// Returns whether a peer has reported a later term. Its reply to openraft's heartbeat makes this
+    /// node step down, even if the new leader cannot connect to it.
+    fn knows_later_term(&self, leadership: &Leadership) -> bool {
+        let term = leadership.vote.leader_id.term;
+        self.membership.links().values().any(|link| lock(&link.observed).term > term)
     }
 
     /// Returns whether `request` is a heartbeat from the leader that this node already follows, and

@@ -135,6 +135,14 @@ pub(super) struct Observations {
     pub(super) is_disk_low: bool,
     /// The members that the peer cannot reach.
     pub(super) unreachable: Vec<NodeId>,
+    /// Since when the peer has reported that it cannot reach this node.
+    pub(super) cannot_connect_since: Option<Instant>,
+    /// The peer's term in its latest status.
+    pub(super) term: u64,
+    /// When an append stream to the peer last failed.
+    pub(super) last_append_failure: Option<Instant>,
+    /// Whether the peer answers small requests, but the leader's entries do not get through.
+    pub(super) is_replication_blocked: bool,
     /// The peer's last entry when it voted for this node.
     pub(super) last_entry_at_vote: Option<LogId>,
 }
@@ -161,6 +169,7 @@ impl Observations {
         }
         self.error = Some(error.to_owned());
         self.reachable_since = None;
+        self.cannot_connect_since = None;
     }
 
     /// Records a sync time from the wire, where 0 means that it is unknown.

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -81,9 +82,34 @@ impl Membership {
         unreachable
     }
 
+    /// Returns whether this node can serve as the leader of `config`: its entries reach a majority,
+    /// and no majority is unable to forward requests to it.
+    pub(super) fn can_lead(&self, config: &MembershipConfig) -> bool {
+        let mut replicating = BTreeSet::from([self.node]);
+        let mut cannot_connect = BTreeSet::new();
+        for (id, member) in self.members.borrow().iter() {
+            let Some(link) = &member.link else { continue };
+            if link.unreachable_reason(self.timers.status_timeout()).is_some() {
+                continue;
+            }
+
+            let observed = lock(&link.observed);
+            if !observed.is_replication_blocked {
+                replicating.insert(*id);
+            }
+            // After this node starts, the peer's next probe corrects its report.
+            let reported_for = observed.cannot_connect_since.map(|since| since.elapsed());
+            if reported_for > Some(self.timers.request_timeout()) {
+                cannot_connect.insert(*id);
+            }
+        }
+        is_quorum(config, &replicating) && !is_quorum(config, &cannot_connect)
+    }
+
     /// Fetches the status of every peer.
     pub(crate) async fn peer_statuses(&self) -> PeerResponses<proto::StatusReply> {
-        let call = |link: Arc<Link>| async move { status(&link, self.query_timeout(&link)).await };
+        let call =
+            |link: Arc<Link>| async move { self.status(&link, self.query_timeout(&link)).await };
         self.call_peers(call).await
     }
 
@@ -93,7 +119,7 @@ impl Membership {
         let call = |link: Arc<Link>| async move {
             let mut bulk = link.bulk.clone();
             let hello = with_timeout(timeout, bulk.hello(proto::HelloRequest { from: self.node }));
-            let (reply, _) = tokio::join!(status(&link, timeout), hello);
+            let (reply, _) = tokio::join!(self.status(&link, timeout), hello);
             reply
         };
         self.call_peers(call).await
@@ -108,6 +134,24 @@ impl Membership {
             async move { with_timeout(timeout, client.ask(request)).await }
         };
         self.call_peers(call).await
+    }
+
+    /// Fetches a peer's status and records it on the link.
+    async fn status(&self, link: &Link, timeout: Duration) -> Result<proto::StatusReply, Status> {
+        let mut client = link.control.clone();
+        let reply = link.measure(timeout, client.status(proto::StatusRequest {})).await?;
+
+        let mut observed = lock(&link.observed);
+        observed.record_sync_time(reply.sync_micros);
+        observed.term = reply.term;
+        observed.is_disk_low = reply.disk_low;
+        observed.unreachable.clone_from(&reply.unreachable);
+        if reply.unreachable.contains(&self.node) {
+            observed.cannot_connect_since.get_or_insert_with(Instant::now);
+        } else {
+            observed.cannot_connect_since = None;
+        }
+        Ok(reply)
     }
 
     fn query_timeout(&self, link: &Link) -> Duration {
@@ -141,18 +185,6 @@ impl Membership {
 
 /// The response or error from each peer.
 pub(crate) type PeerResponses<T> = BTreeMap<NodeId, Result<T, Status>>;
-
-/// Fetches a peer's status and records it on the link.
-async fn status(link: &Link, timeout: Duration) -> Result<proto::StatusReply, Status> {
-    let mut client = link.control.clone();
-    let reply = link.measure(timeout, client.status(proto::StatusRequest {})).await?;
-
-    let mut observed = lock(&link.observed);
-    observed.record_sync_time(reply.sync_micros);
-    observed.is_disk_low = reply.disk_low;
-    observed.unreachable.clone_from(&reply.unreachable);
-    Ok(reply)
-}
 
 /// Returns whether `nodes` include a majority of the voters, or of both sets of voters during a
 /// membership change.

@@ -19,6 +19,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -336,6 +337,15 @@ impl RaftNetworkV2<Types> for PeerConnection {
         if !self.use_streaming {
             return stream_append_sequential(self, input, option);
         }
+        let link = self.link.clone().ok();
+        let record_failure = move |response: &AppendResult| {
+            if let Some(link) = &link
+                && response.is_err()
+            {
+                lock(&link.observed).last_append_failure = Some(Instant::now());
+            }
+        };
+
         // After a failure openraft delays the first append, so do not connect until it arrives.
         let responses = stream::once(async move {
             let Some(first) = input.next().await else {
@@ -352,7 +362,7 @@ impl RaftNetworkV2<Types> for PeerConnection {
             });
             opened.unwrap_or_else(|error| stream::once(future::ready(Err(error))).boxed())
         });
-        Box::pin(future::ready(Ok(responses.flatten().boxed())))
+        Box::pin(future::ready(Ok(responses.flatten().inspect(record_failure).boxed())))
     }
 
     async fn vote(

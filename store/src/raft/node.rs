@@ -300,7 +300,7 @@ impl RaftNode {
             return Err(ProposalResult::NotLeader(leader));
         }
         // The caller waits as it would for an election, and can report that nothing was changed.
-        if !self.reaches_quorum() {
+        if !self.can_lead() {
             return Err(ProposalResult::NotLeader(None));
         }
         // An undecodable entry would permanently stop every member.

@@ -1,5 +1,5 @@
 //! Membership changes on the leader. A new node joins as a learner and is promoted once it has
-//! caught up. A removal must leave a reachable majority.
+//! caught up. A removal must leave a majority that can commit writes.
 //!
 //! Changing the voters uses joint consensus: one entry with both configurations, then one with the
 //! new configuration. If the leader fails in between, the next leader finishes the change.
@@ -16,12 +16,13 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use tokio::sync::MutexGuard;
+use tokio::time::Instant;
 
 use super::admin::{AdminOutcome, MAX_LAG, not_a_member};
-use super::node::{Raft, RaftNode};
+use super::node::{ProposalResult, Raft, RaftNode};
 use super::read_index::ReadIndexError;
-use super::types::{LogId, NodeId, Peer, Types};
-use crate::codec::cluster_bytes;
+use super::types::{LogId, MembershipConfig, NodeId, Peer, Types};
+use crate::codec::{self, cluster_bytes};
 use crate::options::Mutant;
 use crate::proto;
 use crate::proto::administer_request::{Learner, Promotion};
@@ -63,6 +64,7 @@ impl RaftNode {
         let _guard = self.lock_membership().await?;
         let checked = self.confirmed_membership().await?;
         let membership = checked.membership();
+        check_replacement(membership, id, replaces)?;
         match membership.get_node(&id) {
             Some(peer) if peer.address == *address => return Ok(AdminOutcome::Done(id)),
             Some(peer) => {
@@ -160,7 +162,8 @@ impl RaftNode {
             let member_ids = membership.nodes().map(|(id, _)| id);
             return Err(AdminOutcome::Rejected(not_a_member(id, member_ids)));
         }
-        if voters.contains(&id) && outgoing.is_none() {
+        check_replacement(membership, id, replaces)?;
+        if voters.contains(&id) {
             return Ok(AdminOutcome::Done(id));
         }
         if outgoing == Some(self.node()) {
@@ -185,9 +188,7 @@ impl RaftNode {
         if let Some(outgoing) = outgoing {
             new_voters.remove(&outgoing);
         }
-        if let Some(reason) = quorum_error(&new_voters, &unreachable) {
-            return Err(AdminOutcome::Rejected(reason));
-        }
+        self.check_new_voters(&voters, &new_voters, &unreachable).await?;
         let mut changes = vec![Change::AddVoterIds(BTreeSet::from([id]))];
         changes.extend(outgoing.map(|outgoing| removal(outgoing, &voters)));
         self.change_membership(Change::Batch(changes), &checked).await?;
@@ -216,9 +217,8 @@ impl RaftNode {
                     "cannot remove node {id}: it is the last voter"
                 )));
             }
-            if let Some(reason) = quorum_error(&new_voters, &self.unreachable_members().await) {
-                return Err(AdminOutcome::Rejected(reason));
-            }
+            let unreachable = self.unreachable_members().await;
+            self.check_new_voters(&voters, &new_voters, &unreachable).await?;
         }
         if id == self.node() {
             return Err(self.transfer(None).await.into_redirect());
@@ -283,13 +283,73 @@ impl RaftNode {
         unreachable
     }
 
+    /// Checks that `new_voters` could commit writes without the `unreachable` members.
+    async fn check_new_voters(
+        &self,
+        voters: &BTreeSet<NodeId>,
+        new_voters: &BTreeSet<NodeId>,
+        unreachable: &BTreeMap<NodeId, String>,
+    ) -> Result<(), AdminOutcome> {
+        if let Some(reason) = quorum_error(new_voters, unreachable) {
+            return Err(AdminOutcome::Rejected(reason));
+        }
+
+        let mut unusable = unreachable.clone();
+        for id in self.low_disks() {
+            unusable.entry(id).or_insert_with(|| "its disk is nearly full".to_owned());
+        }
+        // If full disks already stop writes, replacing those nodes is the remedy.
+        if quorum_error(voters, &unusable).is_none()
+            && let Some(reason) = quorum_error(new_voters, &unusable)
+        {
+            return Err(AdminOutcome::Rejected(reason));
+        }
+
+        self.check_test_entry_is_synced(new_voters).await
+    }
+
+    /// Checks that a majority of `voters` syncs a new entry. Nothing else reveals a disk that hangs
+    /// in an idle cluster.
+    async fn check_test_entry_is_synced(
+        &self,
+        voters: &BTreeSet<NodeId>,
+    ) -> Result<(), AdminOutcome> {
+        let timeout = self.timers.leader_timeout();
+        let command = codec::encode_compact(0).expect("invariant: a number can be encoded");
+        let index = match self.propose(command, timeout).await {
+            ProposalResult::Applied { index, .. } => index,
+            ProposalResult::NotLeader(leader) => return Err(AdminOutcome::NotLeader(leader)),
+            ProposalResult::Busy(reason) | ProposalResult::Unknown(reason) => {
+                return Err(AdminOutcome::Unavailable(format!("a test write failed: {reason}")));
+            }
+        };
+
+        let deadline = Instant::now() + timeout;
+        let mut metrics = self.raft.metrics();
+        loop {
+            let mut unsynced = BTreeMap::new();
+            for id in voters.iter().filter(|id| self.synced_index(**id) < Some(index)) {
+                unsynced.insert(*id, "it did not sync a test write".to_owned());
+            }
+            let Some(reason) = quorum_error(voters, &unsynced) else {
+                return Ok(());
+            };
+
+            let leader = self.leader();
+            if leader != Some(self.node()) {
+                return Err(AdminOutcome::NotLeader(leader));
+            }
+            let changed = tokio::time::timeout_at(deadline, metrics.changed()).await;
+            if !matches!(changed, Ok(Ok(()))) {
+                return Err(AdminOutcome::Rejected(reason));
+            }
+        }
+    }
+
     /// Returns the number of entries not yet replicated to a member, or `None` if it has none.
     fn replication_lag(&self, id: NodeId) -> Option<u64> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let last = metrics.last_log_index.unwrap_or_default();
-        let matched = metrics.replication.as_ref().and_then(|all| all.get(&id)?.as_ref());
-        Some(last.saturating_sub(matched?.index))
+        let last = self.raft.metrics().borrow_watched().last_log_index.unwrap_or_default();
+        Some(last.saturating_sub(self.synced_index(id)?))
     }
 
     /// Commits a change, unless the membership is no longer the one that was `checked`.
@@ -359,6 +419,29 @@ impl AdminOutcome {
     }
 }
 
+/// Rejects a replacement that would only remove a member.
+fn check_replacement(
+    membership: &MembershipConfig,
+    id: NodeId,
+    replaces: NodeId,
+) -> Result<(), AdminOutcome> {
+    if id == replaces {
+        return Err(AdminOutcome::Rejected(format!(
+            "node {id} cannot replace itself: node IDs are never reused, so give the new node \
+             another --node-id"
+        )));
+    }
+
+    let is_voter = membership.voter_ids().any(|voter| voter == id);
+    if is_voter && membership.get_node(&replaces).is_some() {
+        return Err(AdminOutcome::Rejected(format!(
+            "node {id} is already a voter, so it cannot replace node {replaces}: start a new node, \
+             or shrink the cluster with `higuma cluster remove`"
+        )));
+    }
+    Ok(())
+}
+
 fn is_valid_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     !host.is_empty() && text.len() <= MAX_ADDRESS_BYTES && port.parse::<u16>().is_ok()
@@ -385,8 +468,8 @@ fn quorum_error(
     let live = voters.len() - missing.len();
     (live <= voters.len() / 2).then(|| {
         format!(
-            "the cluster would lose quorum: {live} of {} voters would be reachable, and {} \
-             are needed. Restart or replace {}",
+            "the cluster would lose quorum: {live} of {} voters would be healthy, and {} \
+             are needed. Repair or replace {}",
             voters.len(),
             voters.len() / 2 + 1,
             missing.join(", ")
@@ -441,7 +524,7 @@ mod tests {
         assert_eq!(quorum_error(&voters(&[1, 2, 3]), &unreachable(&[3, 4])), None);
         assert_eq!(quorum_error(&voters(&[1]), &unreachable(&[3])), None);
         let reason = quorum_error(&voters(&[1, 3]), &unreachable(&[3])).unwrap();
-        assert!(reason.contains("1 of 2 voters would be reachable, and 2 are needed"), "{reason}");
+        assert!(reason.contains("1 of 2 voters would be healthy, and 2 are needed"), "{reason}");
         assert!(reason.ends_with("node 3 (down)"), "{reason}");
         assert!(quorum_error(&voters(&[1, 2, 3, 4]), &unreachable(&[3, 4])).is_some());
     }

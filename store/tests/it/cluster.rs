@@ -15,22 +15,9 @@ use higuma_store::{BootstrapError, Consistency, Mutant, OpenError, Store, Timers
 use higuma_testkit::poll_until;
 use tokio::net::TcpListener;
 
-use crate::support::{PREVIOUS, SHORT_RETENTION, TIMEOUT, TestCluster, bind, put, write};
-
-async fn leader(stores: &BTreeMap<u64, Store>) -> u64 {
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    loop {
-        for store in stores.values() {
-            if let Some(leader) = store.cluster().await.leader
-                && stores.contains_key(&leader)
-            {
-                return leader;
-            }
-        }
-        assert!(tokio::time::Instant::now() < deadline, "no leader");
-        tokio::task::yield_now().await;
-    }
-}
+use crate::support::{
+    PREVIOUS, SHORT_RETENTION, TIMEOUT, TestCluster, agreed_leader, bind, put, write,
+};
 
 /// Members would miss heartbeats if Raft ran on the caller's thread.
 #[tokio::test]
@@ -59,7 +46,6 @@ async fn blocked_caller_thread_does_not_trigger_election() {
 async fn every_member_serves_writes_and_reads() {
     let env = TestCluster::new(3);
     let stores = env.open_all().await;
-    leader(&stores).await;
     let mut last = 0;
     for (id, store) in &stores {
         let version = write(store, &put(*id, &format!("m{id}"), "{}")).await;
@@ -107,7 +93,7 @@ async fn write_survives_full_restart_and_leader_loss() {
     assert_eq!(snapshot.get(&key), before.get(&key), "byte for byte, times and versions included");
     assert!(snapshot.epochs().count() > 1, "each new leader begins an epoch");
 
-    let lost = leader(&stores).await;
+    let lost = agreed_leader(&stores).await;
     stores.remove(&lost).unwrap().shutdown().await;
     let survivor = stores.values().next().unwrap();
     let after = write(survivor, &put(2, "after", "{}")).await;
@@ -123,7 +109,7 @@ async fn restarted_leader_needs_new_election() {
     let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
     write(&stores[&1], &put(1, "kept", "{}")).await;
-    let last = leader(&stores).await;
+    let last = agreed_leader(&stores).await;
     // Stop the followers first, so that the leader cannot transfer leadership.
     let followers: Vec<u64> = stores.keys().copied().filter(|id| *id != last).collect();
     for id in followers {
@@ -141,7 +127,7 @@ async fn quorum_loss_rejects_writes_and_allows_stale_reads() {
     let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
     let version = write(&stores[&1], &put(1, "kept", "{}")).await;
-    let last = leader(&stores).await;
+    let last = agreed_leader(&stores).await;
     let followers: Vec<u64> = stores.keys().copied().filter(|id| *id != last).collect();
     for id in followers {
         stores.remove(&id).unwrap().shutdown().await;
@@ -243,7 +229,7 @@ async fn rejects_wiped_node_and_wrong_data_dir() {
 async fn rolled_back_follower_catches_up_without_election() {
     let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
-    let leader = leader(&stores).await;
+    let leader = agreed_leader(&stores).await;
     let follower = if leader == 1 { 2 } else { 1 };
     write(&stores[&leader], &put(1, "before", "{}")).await;
     stores.remove(&follower).unwrap().shutdown().await;

@@ -71,3 +71,23 @@ async fn low_disk_nodes_do_not_lead_and_are_reported() {
     write(&stores[&2], &delete).await;
     shutdown(stores.into_values()).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removal_must_leave_majority_with_free_space() {
+    let env = TestCluster::new(3);
+    let open = async |id| {
+        let min_free_bytes = if id == 2 { HUGE_MIN_FREE } else { 0 };
+        Store::open_with(env.options(id).await, Retention { min_free_bytes, ..env.retention }).await
+    };
+    let stores = env.open_each(open).await;
+    let admin = &stores[&1];
+    let leader = async || admin.leader();
+    let has_space = |leader: &Option<u64>| leader.is_some_and(|id| id != 2);
+    poll_until("a leader with free space", TIMEOUT, leader, has_space).await.unwrap();
+
+    let rejection = admin.remove(3).await.unwrap_err().to_string();
+    assert!(rejection.contains("node 2 (its disk is nearly full)"), "{rejection}");
+
+    admin.remove(2).await.unwrap();
+    write(admin, &update(1)).await;
+}

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use crate::support::{TIMEOUT, TestCluster, put};
+use crate::support::{TIMEOUT, TestCluster, agreed_leader, put};
 
 /// Maximum delay after an election. A request that waited for the old leader would take longer: the
 /// 5 s request timeout minus an election of about a second.
@@ -30,19 +30,32 @@ enum Partition {
     None,
     Node(u64),
     Between(u64, u64),
+    /// Separates `node` from all others except `peer`.
+    Except {
+        node: u64,
+        peer: u64,
+    },
+    /// Stalls the connections that other nodes open to this one, as a firewall would.
+    Inbound(u64),
+    /// Stalls this node's connections once they carry a large packet, as a path MTU black hole would.
+    LargePackets(u64),
 }
 
 impl Partition {
-    fn separates(self, nodes: [u64; 2]) -> bool {
+    /// Returns whether `bytes` are stalled on a connection from `nodes[0]` to `nodes[1]`.
+    fn stalls(self, nodes: [u64; 2], bytes: usize) -> bool {
         match self {
             Self::None => false,
             Self::Node(id) => nodes.contains(&id),
             Self::Between(first, second) => nodes.contains(&first) && nodes.contains(&second),
+            Self::Except { node, peer } => nodes.contains(&node) && !nodes.contains(&peer),
+            Self::Inbound(id) => nodes[1] == id,
+            Self::LargePackets(id) => nodes[0] == id && bytes > 1400,
         }
     }
 }
 
-/// Three members connected through relays that can stall traffic.
+/// Members connected through relays that can stall traffic.
 struct Cluster {
     stores: BTreeMap<u64, Store>,
     partitioned: Arc<watch::Sender<Partition>>,
@@ -52,10 +65,14 @@ struct Cluster {
 
 impl Cluster {
     async fn new() -> Self {
-        let env = TestCluster::new(3);
+        Self::with_size(3).await
+    }
+
+    async fn with_size(size: u64) -> Self {
+        let env = TestCluster::new(size);
         let partitioned = Arc::new(watch::channel(Partition::None).0);
         let (mut relays, mut opening) = (JoinSet::new(), Vec::new());
-        for id in 1..=3 {
+        for id in 1..=size {
             let mut options = env.options(id).await;
             for (peer, address) in options.members.iter_mut().filter(|(peer, _)| **peer != id) {
                 let to = address.parse().unwrap();
@@ -71,18 +88,7 @@ impl Cluster {
 
     /// Waits until all members agree on a leader.
     async fn leader(&self) -> u64 {
-        let agreed = async {
-            loop {
-                let leaders: Vec<_> = self.stores.values().map(Store::leader).collect();
-                if let Some(leader) =
-                    leaders[0].filter(|_| leaders.windows(2).all(|w| w[0] == w[1]))
-                {
-                    return leader;
-                }
-                tokio::task::yield_now().await;
-            }
-        };
-        timeout(TIMEOUT, agreed).await.expect("a leader")
+        agreed_leader(&self.stores).await
     }
 }
 
@@ -117,7 +123,8 @@ async fn forward(
 ) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
-        let connected = partitioned.wait_for(|partition| !partition.separates(nodes)).await.is_ok();
+        let connected =
+            partitioned.wait_for(|partition| !partition.stalls(nodes, length)).await.is_ok();
         if !connected || to.write_all(&buffer[..length]).await.is_err() {
             return;
         }
@@ -175,6 +182,78 @@ async fn partitioned_leader_confirms_no_read() {
     store.read(Consistency::Linearizable).await.expect_err("no member has confirmed the leader");
     store.probe_write().await.expect_err("no write can commit");
     assert_eq!(store.cluster().await.health.failure_tolerance, None);
+}
+
+/// The one follower that still hears from the leader is needed to elect another.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_without_quorum_does_not_block_election() {
+    let mut cluster = Cluster::with_size(5).await;
+    let leader = cluster.leader().await;
+    let peer = leader % 5 + 1;
+    let stopped = peer % 5 + 1;
+    cluster.stores.remove(&stopped).unwrap().shutdown().await;
+
+    cluster.partitioned.send_replace(Partition::Except { node: leader, peer });
+
+    let _old_leader = cluster.stores.remove(&leader);
+    cluster.leader().await;
+    cluster.stores[&peer].write(&put_numbered(1)).await.expect("three members form a quorum");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_whose_entries_are_blocked_is_replaced() {
+    let mut cluster = Cluster::new().await;
+    let leader = cluster.leader().await;
+    let old_leader = cluster.stores.remove(&leader).unwrap();
+
+    // Heartbeats still get through.
+    cluster.partitioned.send_replace(Partition::LargePackets(leader));
+    let large = put(1, "large", &format!("{{\"v\":\"{}\"}}", "x".repeat(3_000)));
+    old_leader.write(&large).await.expect_err("the entry cannot be replicated");
+
+    let new_leader = cluster.leader().await;
+    cluster.stores[&new_leader].write(&put_numbered(2)).await.expect("two members form a quorum");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_that_accepts_no_connections_is_replaced() {
+    let mut cluster = Cluster::new().await;
+    let leader = cluster.leader().await;
+    let old_leader = cluster.stores.remove(&leader).unwrap();
+
+    // Its own connections still carry heartbeats and entries.
+    cluster.partitioned.send_replace(Partition::Inbound(leader));
+
+    cluster.leader().await;
+    for (number, store) in &cluster.stores {
+        store.write(&put_numbered(*number)).await.expect("two members form a quorum");
+    }
+    let known_leader = async || old_leader.leader();
+    let stepped_down = |known: &Option<u64>| *known != Some(leader);
+    poll_until("the old leader to step down", TIMEOUT, known_leader, stepped_down).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_resume_after_transfer_to_partitioned_node() {
+    let mut cluster = Cluster::new().await;
+    let leader = cluster.leader().await;
+    let target = leader % 3 + 1;
+    let third = target % 3 + 1;
+    let target_store = cluster.stores.remove(&target).unwrap();
+
+    // The leader asks both peers for their status before it sends the transfer. Hold back the third
+    // node's reply until the target has answered, and then partition the target instead.
+    cluster.partitioned.send_replace(Partition::Between(leader, third));
+    let partition_target = async {
+        target_store.read(Consistency::Linearizable).await.unwrap();
+        cluster.partitioned.send_replace(Partition::Node(target));
+    };
+    let transfer = cluster.stores[&leader].transfer_leader(Some(target));
+    let (transferred, ()) = tokio::join!(transfer, partition_target);
+    transferred.expect_err("the target is partitioned");
+
+    let new_leader = cluster.leader().await;
+    cluster.stores[&new_leader].write(&put_numbered(1)).await.expect("two members form a quorum");
 }
 
 /// Waits until `store` reports that the cluster tolerates this many failures.

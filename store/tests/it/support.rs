@@ -1,6 +1,6 @@
 //! The cluster fixture and transaction builders.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use higuma_model::{
 };
 use higuma_store::{
     BackupMetadata, DataDirError, Mutant, OpenError, Options, Retention, SecretsKeys, Store,
-    SupportedVersions, Timers, WriteError, write_backup,
+    SupportedVersions, Timers, write_backup,
 };
 use higuma_testkit::{free_addr, poll_until};
 use tokio::net::TcpListener;
@@ -103,7 +103,7 @@ impl TestCluster {
         self.open_each(async |id| self.open(id).await).await
     }
 
-    /// Opens all members concurrently and checks that they form one cluster.
+    /// Opens all members concurrently, checks that they form one cluster, and waits for a leader.
     pub(crate) async fn open_each(
         &self,
         open: impl AsyncFn(u64) -> Result<Store, OpenError>,
@@ -112,7 +112,10 @@ impl TestCluster {
         let stores: Vec<Store> = opened.into_iter().map(Result::unwrap).collect();
         let ids: Vec<_> = stores.iter().map(Store::cluster_id).collect();
         assert!(ids.windows(2).all(|pair| pair[0] == pair[1]), "cluster IDs differ: {ids:?}");
-        self.members.keys().copied().zip(stores).collect()
+
+        let stores = self.members.keys().copied().zip(stores).collect();
+        agreed_leader(&stores).await;
+        stores
     }
 }
 
@@ -163,13 +166,22 @@ pub(crate) fn put(id: u64, mesh: &str, spec: &str) -> Transaction {
     put_resource(id, Key::mesh_resource(mesh), Audience::AllZones, Spec::Json(spec.into()))
 }
 
-/// Retries a write until it is acknowledged, and returns its version.
+/// Writes a transaction, without retrying, and returns its version.
 pub(crate) async fn write(store: &Store, transaction: &Transaction) -> u64 {
-    let attempt = async || match store.write(transaction).await {
-        Err(WriteError::Rejected(rejection)) => panic!("rejected: {rejection}"),
-        result => result,
+    match store.write(transaction).await {
+        Ok(version) => version,
+        Err(error) => panic!("a write through node {} failed: {error}", store.node()),
+    }
+}
+
+/// Waits until all `stores` follow the same one of them, and returns its ID.
+pub(crate) async fn agreed_leader(stores: &BTreeMap<u64, Store>) -> u64 {
+    let known_leaders = async || stores.values().map(Store::leader).collect::<BTreeSet<_>>();
+    let is_agreed = |leaders: &BTreeSet<Option<u64>>| {
+        leaders.len() == 1 && leaders.iter().flatten().any(|leader| stores.contains_key(leader))
     };
-    poll_until("a write", TIMEOUT, attempt, Result::is_ok).await.unwrap().unwrap()
+    let leaders = poll_until("a leader", TIMEOUT, known_leaders, is_agreed).await.unwrap();
+    leaders.into_iter().flatten().next().unwrap()
 }
 
 /// Writes a 3 kB Mesh for each number and returns the last version. Batches of 50 let snapshots

@@ -8,7 +8,7 @@ mod routes;
 mod tests;
 
 use higuma_model::{Snapshot, Timestamp};
-use higuma_tokens::{TokenKind, UserClaims, VerifiedCredential};
+use higuma_tokens::{TokenError, TokenKind, UserClaims, VerifiedCredential};
 use http::{HeaderMap, header};
 
 use crate::caller::{self, Caller};
@@ -22,13 +22,7 @@ fn caller_from_claims(claims: &UserClaims, credential: VerifiedCredential) -> Ca
     Caller::from_token(&claims.name, groups.chain([caller::AUTHENTICATED]), credential)
 }
 
-/// Authenticates a request by its token. Returns `None` if it has no token.
-pub(crate) fn caller(
-    headers: &HeaderMap,
-    snapshot: &Snapshot,
-    now: Timestamp,
-    localhost_is_admin: bool,
-) -> Result<Option<Caller>, ApiError> {
+fn bearer_token(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
     let mut values = headers.get_all(header::AUTHORIZATION).iter();
     let Some(value) = values.next() else { return Ok(None) };
     let text = value.to_str().unwrap_or_default().trim();
@@ -38,7 +32,27 @@ pub(crate) fn caller(
             "expected exactly one Authorization header of the form \"Bearer TOKEN\"",
         ));
     }
-    match TokenKind::User.verify::<UserClaims>(token.trim(), snapshot, now) {
+    Ok(Some(token.trim()))
+}
+
+/// Returns whether the request's token names a signing key that `snapshot` lacks.
+pub(crate) fn has_unknown_key(headers: &HeaderMap, snapshot: &Snapshot, now: Timestamp) -> bool {
+    let Ok(Some(token)) = bearer_token(headers) else {
+        return false;
+    };
+    let verified = TokenKind::User.verify::<UserClaims>(token, snapshot, now);
+    matches!(verified, Err(TokenError::UnknownKey(_)))
+}
+
+/// Authenticates a request by its token. Returns `None` if it has no token.
+pub(crate) fn caller(
+    headers: &HeaderMap,
+    snapshot: &Snapshot,
+    now: Timestamp,
+    localhost_is_admin: bool,
+) -> Result<Option<Caller>, ApiError> {
+    let Some(token) = bearer_token(headers)? else { return Ok(None) };
+    match TokenKind::User.verify::<UserClaims>(token, snapshot, now) {
         Ok((claims, credential)) => Ok(Some(caller_from_claims(&claims, credential))),
         Err(error) => {
             let hint = match localhost_is_admin {

@@ -254,12 +254,33 @@ fn nearby_states(api: &Api, start: &Snapshot, requests: &[TransactionRequest]) -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn outdated_admission_is_applied_only_if_current_admission_agrees() {
+async fn outdated_admission_agrees_with_current_admission_in_standalone_zone() {
+    check_outdated_admission(Role::Standalone("solo".into()), &interacting_operations()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn outdated_admission_agrees_with_current_admission_at_global() {
+    // A Zone reserves the names of the copies of its policies.
+    let policy = Key::new(higuma_model::Kind::MeshTimeout, "m", "t");
+    let copy = higuma_model::zone_copy_key(&policy, "east");
+    let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1h"}}]});
+    let operations = [
+        json!({"put": {"type": "Mesh", "name": "m"}}),
+        json!({"delete": {"type": "Mesh", "name": "m"}}),
+        json!({"put": {"type": "Zone", "name": "east"}}),
+        json!({"put": {"type": "MeshTimeout", "mesh": "m", "name": copy.name(), "spec": spec}}),
+        json!({"delete": {"type": "MeshTimeout", "mesh": "m", "name": copy.name()}}),
+    ];
+    check_outdated_admission(Role::Global, &operations).await;
+}
+
+/// Checks that an operation that was admitted against an outdated state is applied only if
+/// admission against the current state has the same result.
+async fn check_outdated_admission(role: Role, operations: &[Value]) {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let api = Api { role: Role::Standalone("solo".into()), ..api(&dir).await };
-    let operations = interacting_operations();
+    let api = Api { role, ..api(&dir).await };
     let mut requests = Vec::new();
-    for operation in &operations {
+    for operation in operations {
         let body = json!({"operations": [operation]});
         let ops = request::parse(body, &api.role, true, 1).expect("well-formed");
         let origin = Origin::default();

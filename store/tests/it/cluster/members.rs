@@ -12,8 +12,7 @@ use super::*;
 /// The delay between writes, which probe availability and should not load the machine.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Background writers that expect every write to succeed. They retry while there is no leader, and
-/// fail the test if a write's outcome is unknown.
+/// Background writers that expect every write to succeed.
 struct Load {
     writers: JoinSet<u64>,
     stop: Arc<AtomicBool>,
@@ -48,16 +47,7 @@ async fn write_next(store: &Store) {
     static NEXT: AtomicU64 = AtomicU64::new(1_000);
     let id = NEXT.fetch_add(1, Ordering::Relaxed);
     let transaction = put(id, &format!("m{}", id % 50), &format!("{{\"n\":{id}}}"));
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    loop {
-        match store.write(&transaction).await {
-            Ok(_) => return,
-            Err(error @ (WriteError::NoLeader(_) | WriteError::Busy(_))) => {
-                assert!(tokio::time::Instant::now() < deadline, "{error}");
-            }
-            Err(error) => panic!("write via node {} failed: {error}", store.node()),
-        }
-    }
+    write(store, &transaction).await;
 }
 
 /// Waits until a member sees itself as the leader.
@@ -75,7 +65,6 @@ async fn wait_for_leadership(store: &Store) {
 async fn rolling_restart_fails_no_writes() {
     let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
-    leader(&stores).await;
     for id in 1..=3 {
         let leaving = stores.remove(&id).unwrap();
         let load = Load::start(stores.values().cloned());
@@ -93,19 +82,19 @@ async fn rolling_restart_fails_no_writes() {
 async fn transfers_leadership_only_to_requested_node() {
     let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
-    let first = leader(&stores).await;
+    let first = agreed_leader(&stores).await;
     let load = Load::start(stores.values().cloned());
     for to in (1..=3).filter(|id| *id != first).chain([first]) {
         // Any member accepts the request.
-        let elected = retry(async || stores[&1].transfer_leader(Some(to)).await).await;
+        let elected = stores[&1].transfer_leader(Some(to)).await.unwrap();
         assert_eq!(elected, to);
         wait_for_leadership(&stores[&to]).await;
     }
     load.finish().await;
-    let again = retry(async || stores[&2].transfer_leader(Some(first)).await).await;
+    let again = stores[&2].transfer_leader(Some(first)).await.unwrap();
     assert_eq!(again, first, "already the leader");
     let second = first % 3 + 1;
-    retry(async || stores[&1].transfer_leader(Some(second)).await).await;
+    stores[&1].transfer_leader(Some(second)).await.unwrap();
 
     let rejection = stores[&first].transfer_leader(Some(9)).await.unwrap_err();
     assert!(
@@ -145,16 +134,11 @@ impl Joining {
     }
 }
 
-/// Retries an admin operation until it succeeds, because a node may be starting or catching up.
-async fn retry<T>(operation: impl AsyncFn() -> Result<T, AdminError>) -> T {
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    loop {
-        match operation().await {
-            Ok(value) => return value,
-            Err(error) => assert!(tokio::time::Instant::now() < deadline, "{error}"),
-        }
-        tokio::task::yield_now().await;
-    }
+/// Waits until `learner` has caught up with `admin`, as the CLI does before a promotion.
+async fn wait_caught_up(learner: &Store, admin: &Store) {
+    let version = admin.read(Consistency::Linearizable).await.unwrap().version();
+    let applied = async || learner.snapshot().version();
+    poll_until("the learner", TIMEOUT, applied, |applied| *applied >= version).await.unwrap();
 }
 
 fn expect_rejection<T: std::fmt::Debug>(result: Result<T, AdminError>) -> String {
@@ -179,7 +163,7 @@ async fn replaces_all_nodes_under_writes() {
         let load = Load::start(others);
         let (address, joining) = env.start_joining(new).await;
         let admin = stores.values().next_back().unwrap().clone();
-        retry(async || admin.add_learner(new, &address, Some(old)).await).await;
+        admin.add_learner(new, &address, Some(old)).await.unwrap();
         let store = joining.wait().await.unwrap();
         // This node may receive the entry after a quorum has committed it.
         let members = async || admin.cluster().await.members;
@@ -187,7 +171,8 @@ async fn replaces_all_nodes_under_writes() {
         let learner = poll_until("the new member", TIMEOUT, members, |all| all.iter().any(is_new));
         let learner = learner.await.unwrap().into_iter().find(is_new).unwrap();
         assert!(!learner.is_voter && learner.address == address, "{learner:?}");
-        retry(async || admin.promote(new, Some(old)).await).await;
+        wait_caught_up(&store, &admin).await;
+        admin.promote(new, Some(old)).await.unwrap();
         load.finish().await;
 
         let stopped = stores.remove(&old).unwrap();
@@ -234,6 +219,12 @@ async fn rejects_invalid_membership_changes() {
         let reason = expect_rejection(admin.add_learner(id, addr, None).await);
         assert!(reason.contains(expected), "{reason}");
     }
+    for (id, expected) in [(3, "cannot replace itself"), (1, "is already a voter")] {
+        let reason = expect_rejection(admin.add_learner(id, &env.members[&id], Some(3)).await);
+        assert!(reason.contains(expected), "{reason}");
+        let reason = expect_rejection(admin.promote(id, Some(3)).await);
+        assert!(reason.contains(expected), "{reason}");
+    }
     let reason = expect_rejection(admin.promote(4, None).await);
     assert!(reason.contains("node 4 is not a member; members are 1, 2, 3"), "{reason}");
     assert!(expect_rejection(admin.remove(9).await).contains("node 9 is not a member"));
@@ -241,8 +232,8 @@ async fn rejects_invalid_membership_changes() {
     // With one of three voters down, only that one may be removed.
     stores.remove(&3).unwrap().shutdown().await;
     let reason = expect_rejection(admin.remove(1).await);
-    assert!(reason.contains("1 of 2 voters would be reachable, and 2 are needed"), "{reason}");
-    retry(async || admin.remove(3).await).await;
+    assert!(reason.contains("1 of 2 voters would be healthy, and 2 are needed"), "{reason}");
+    admin.remove(3).await.unwrap();
     let reason = expect_rejection(admin.add_learner(3, &address, None).await);
     assert!(reason.contains("node IDs are never reused") && reason.contains("Use 4"), "{reason}");
 
@@ -275,10 +266,10 @@ async fn rejects_invalid_membership_changes() {
 async fn removes_leader_but_not_last_voter() {
     let env = TestCluster::new(2);
     let mut stores = env.open_all().await;
-    let first = leader(&stores).await;
+    let first = agreed_leader(&stores).await;
     let second = 3 - first;
-    retry(async || stores[&second].transfer_leader(Some(first)).await).await;
-    retry(async || stores[&first].remove(first).await).await;
+    stores[&second].transfer_leader(Some(first)).await.unwrap();
+    stores[&first].remove(first).await.unwrap();
     let stopped = stores.remove(&first).unwrap();
     expect_removed(&stopped, first).await;
     wait_for_leadership(&stores[&second]).await;
@@ -318,16 +309,17 @@ async fn joins_from_snapshot_and_never_reuses_node_id() {
     };
     fill(0, &store).await;
     let (address, joining) = env.start_joining(2).await;
-    retry(async || store.add_learner(2, &address, None).await).await;
+    store.add_learner(2, &address, None).await.unwrap();
     let new = joining.wait().await.unwrap();
-    retry(async || store.promote(2, None).await).await;
+    wait_caught_up(&new, &store).await;
+    store.promote(2, None).await.unwrap();
     // Poll, because a new leader starts an epoch without advancing the version.
     let both = async || (new.snapshot(), store.snapshot());
     poll_until("equal states", TIMEOUT, both, |(new, old)| new == old).await.unwrap();
     assert!(new.snapshot_counts().installed > 0, "the purged log requires a snapshot");
     assert_same_history(&store, &new).await;
 
-    retry(async || store.remove(2).await).await;
+    store.remove(2).await.unwrap();
     expect_removed(&new, 2).await;
     new.shutdown().await;
     fill(1_000, &store).await;
@@ -367,9 +359,10 @@ async fn replaces_lost_node_at_same_address() {
             other => assert!(tokio::time::Instant::now() < deadline, "{other:?}"),
         }
     }
-    retry(async || stores[&1].add_learner(4, &address, Some(3)).await).await;
+    stores[&1].add_learner(4, &address, Some(3)).await.unwrap();
     let new = joining.wait().await.unwrap();
-    retry(async || stores[&1].promote(4, Some(3)).await).await;
+    wait_caught_up(&new, &stores[&1]).await;
+    stores[&1].promote(4, Some(3)).await.unwrap();
     load.finish().await;
     let version = write(&new, &put(2, "after", "{}")).await;
     let state = stores[&2].read(Consistency::AtLeast(version)).await.unwrap();
@@ -381,7 +374,7 @@ async fn replaces_lost_node_at_same_address() {
 async fn concurrent_removals_keep_quorum() {
     let env = TestCluster::new(4);
     let mut stores = env.open_all().await;
-    retry(async || stores[&1].transfer_leader(Some(1)).await).await;
+    stores[&1].transfer_leader(Some(1)).await.unwrap();
     stores.remove(&4).unwrap().shutdown().await;
     let admin = &stores[&1];
     write(admin, &put(1, "before", "{}")).await;
@@ -397,7 +390,7 @@ async fn concurrent_removals_keep_quorum() {
 async fn membership_change_without_quorum_can_be_retried() {
     let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
-    retry(async || stores[&1].transfer_leader(Some(1)).await).await;
+    stores[&1].transfer_leader(Some(1)).await.unwrap();
     let admin = stores.remove(&1).unwrap();
     for store in stores.into_values() {
         store.shutdown().await;

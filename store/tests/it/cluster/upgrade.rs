@@ -60,7 +60,7 @@ async fn wait_for_cluster_version(store: &Store, version: ClusterVersion) {
 async fn rolling_upgrade(leader_first: bool) {
     let env = TestCluster::new(3);
     let mut stores = env.open_each(async |id| env.open_as(id, PREVIOUS).await).await;
-    let first = leader(&stores).await;
+    let first = agreed_leader(&stores).await;
     let mut order: Vec<u64> = (1..=3).filter(|id| *id != first).collect();
     order.insert(if leader_first { 0 } else { 2 }, first);
     let mut written = BTreeSet::new();

@@ -74,7 +74,7 @@ async fn churn_policies(lab: &Lab, changes: &mut usize) -> Result<()> {
     let mut ticks = ticker(POLICY_INTERVAL);
     for policy in policies().iter().cycle() {
         ticks.tick().await;
-        lab.cli("apply -f - --api-timeout 100s").stdin(policy).ok().await?.assert_stdout("version");
+        lab.cli("apply -f -").stdin(policy).ok().await?.assert_stdout("version");
         *changes += 1;
     }
     Ok(())

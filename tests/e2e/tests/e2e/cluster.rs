@@ -2,8 +2,10 @@
 
 use std::cell::Cell;
 use std::fs;
+use std::process::Stdio;
 
 use higuma_e2e::*;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::support::*;
 
@@ -122,5 +124,49 @@ async fn replaces_adds_and_removes_members() -> Result<()> {
     // Node 1 is the client's first server, so another node must report the result.
     lab.cli("cluster remove 1").prints("node 1 removed: 2 voters").await?;
     lab.wait_exit("global-1").await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn membership_change_waits_for_quorum() -> Result<()> {
+    let lab = Lab::loopback(Topology::new().globals(3)).await?;
+    lab.cli("cluster transfer-leader --to 1").ok().await?;
+    lab.kill("global-2,global-3").await?;
+
+    let remove = lab.cli_at("global-1", "cluster remove 3 --verbose");
+    let mut remove = remove.into_command()?.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    let mut lines = BufReader::new(remove.stderr.take().context("no stderr")?).lines();
+
+    // Other commands would have given up by the third failure.
+    let mut failures = 0;
+    while failures < 3 {
+        let line = lines.next_line().await?.context("the command gave up")?;
+        if line.contains("DELETE") && line.contains("503") {
+            failures += 1;
+        }
+    }
+    lab.start("global-2").await?;
+
+    assert!(remove.wait().await?.success());
+    wait_voters(&lab, &[1, 2]).await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn check_fails_when_quota_rejects_writes() -> Result<()> {
+    let lab = Lab::loopback(Topology::new().globals(1)).await?;
+    let mut large = mesh("large");
+    large.push_str("labels:\n");
+    for number in 0..20 {
+        large.push_str(&format!("  label-{number}: {}\n", "x".repeat(60)));
+    }
+    apply(&lab, &large, "").ok().await?;
+    lab.cli("check").ok().await?;
+
+    lab.configure("global", Settings::new().flag("--state-quota", "1KiB"))?;
+    lab.restart("global").await?;
+
+    apply(&lab, &mesh("default"), "").fails(1, "quota").await?;
+    lab.cli("check").exits(1).await?.assert_stdout("raise --state-quota");
     lab.finish()
 }

@@ -90,9 +90,11 @@ async fn shows_a_live_mesh_and_survives_a_killed_leader() -> Result<()> {
 
     // The overview updates without a reload.
     follow(&browser, "Overview", "Raft members").await?;
+    assert_contains(&browser.wait_for("Tolerates 1 failure.").await?, " ms");
     lab.kill(&leader).await?;
     browser.wait_for(&format!("Node {} Unreachable", leader.trim_start_matches("global-"))).await?;
     browser.wait_for("Leader").await?;
+    browser.wait_for("Tolerates 0 failures. Changes stop if another member fails.").await?;
     lab.apply(&timeout(7).replace("defaults", "after-failover")).await?;
     browser.wait_for("created MeshTimeout after-failover").await?;
     browser.wait_for("west Current 3 of 3 proxies").await?;

@@ -66,9 +66,7 @@ impl Mtls {
 
     /// Applies the settings and checks that they are in effect as soon as `--wait` returns.
     async fn apply(self, lab: &Lab) -> Result<Output> {
-        let apply = lab
-            .cli("apply --yes -f - --wait --timeout 100s --api-timeout 100s")
-            .stdin(&self.manifest());
+        let apply = lab.cli("apply --yes -f - --wait --timeout 100s").stdin(&self.manifest());
         let output = apply.args((self.mode == OFF.mode).then_some("--disable-mtls")).ok().await?;
         consistently(Duration::from_secs(1), &format!("{self:?}"), || self.check(lab)).await?;
         Ok(output)
@@ -81,7 +79,7 @@ impl Mtls {
     }
 
     async fn apply_with_global_outage(self, lab: &Lab) -> Result<()> {
-        lab.cli("apply --yes -f - --api-timeout 100s").stdin(&self.manifest()).ok().await?;
+        lab.cli("apply --yes -f -").stdin(&self.manifest()).ok().await?;
         lab.kill("global").await?;
         let request = || async { lab.upstream("web", "billing")?.get("/").await?.ok() };
         consistently(Duration::from_secs(5), "web reaches billing", request).await?;

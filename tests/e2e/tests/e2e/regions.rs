@@ -3,9 +3,12 @@
 //! Requests are not retried while there is a leader. Times are asserted only as lower bounds, which
 //! show that the emulation is in effect.
 
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use higuma_e2e::*;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::Child;
 
 use crate::support::*;
 
@@ -89,6 +92,56 @@ async fn global_fails_over_and_replaces_node_across_regions() -> Result<()> {
     lab.finish()
 }
 
+/// Returns the first number after `label` in `text`.
+fn number_after(text: &str, label: &str) -> Result<f64> {
+    let (_, rest) = text.split_once(label).with_context(|| format!("no {label:?} in {text}"))?;
+    let number = rest.split_whitespace().next().unwrap_or_default();
+    number.parse().with_context(|| format!("no number after {label:?} in {text}"))
+}
+
+#[tokio::test]
+async fn health_reports_distance_and_lost_members() -> Result<()> {
+    require!(Namespaces);
+    let lab = start_in_regions(Topology::new().globals(3).manifests(&[&mesh("default")])).await?;
+    let leader = lab.leader("global").await?;
+    let followers: Vec<_> = GLOBALS.into_iter().filter(|node| *node != leader).collect();
+    let near = followers[0];
+    let far = followers[1];
+    let far_id = lab.node(far)?.id().context("no node ID")?;
+    let round_trip_ms = ROUND_TRIP.as_secs_f64() * 1000.0;
+
+    // A follower reports what the leader sees.
+    lab.cli_at(near, "cluster status --wait 100s").prints("Health: tolerates 1 failure").await?;
+    let status = lab.cli_at(near, "cluster status").json().await?;
+    let member = &status["members"][far_id as usize - 1];
+    assert!(member["roundTripMs"].as_f64() >= Some(round_trip_ms), "{member}");
+    assert!(member["syncMs"].is_f64(), "{member}");
+
+    let check = lab.cli_at(near, "check").prints("the cluster tolerates 1 failure").await?;
+    assert!(number_after(&check.stdout, &format!("node {far_id}: round trip"))? >= round_trip_ms);
+
+    let round_trip = format!("member_round_trip_seconds{{member=\"{far_id}\"}}");
+    assert!(metric(&lab, &leader, &round_trip).await? >= ROUND_TRIP.as_secs_f64());
+    assert!(metric(&lab, &leader, "higuma_store_member_sync_seconds").await? > 0.0);
+    assert_eq!(metric(&lab, &leader, "higuma_store_failure_tolerance").await?, 1.0);
+
+    // Writes still succeed, and the node that is asked still reaches every member.
+    lab.partition(&leader, far)?;
+    let tolerance = async || metric(&lab, &leader, "higuma_store_failure_tolerance").await;
+    wait_eq("the failure tolerance", 0.0, tolerance).await?;
+    let check = lab.cli_at(near, "check").exits(1).await?;
+    check.assert_stdout("the cluster tolerates 0 failures");
+    check.assert_stdout("the leader cannot reach it");
+    write_policy(&lab, near, "degraded").await?;
+
+    lab.kill(&followers.join(",")).await?;
+    wait_eq("the failure tolerance", -1.0, tolerance).await?;
+    lab.cli_at(&leader, "check").exits(1).await?.assert_stdout("a test write through node");
+    lab.cli_at(&leader, "cluster status").run().await?.assert_stdout("Health: no quorum");
+    wait_readiness(&lab, &leader, 503, "quorum").await?;
+    lab.finish()
+}
+
 #[tokio::test]
 async fn zone_fails_over_across_regions() -> Result<()> {
     require!(Namespaces);
@@ -126,6 +179,91 @@ async fn elects_leaders_on_slow_disks() -> Result<()> {
     let lab = Lab::loopback(topology).await?;
 
     fail_over(&lab, &GLOBALS, SYNC_TIME).await?;
+    lab.finish()
+}
+
+/// Makes a node's syncs hang until the returned process is dropped.
+async fn hang_disk(lab: &Lab, node: &str) -> Result<Child> {
+    let strace = command("strace")
+        .args(["--follow-forks", "--output=/dev/null", "--trace=fsync,fdatasync"])
+        .args(["--inject=fsync,fdatasync:delay_enter=600s"])
+        .args([format!("--attach={}", lab.pid(node)?)]);
+    let mut strace = strace.into_command()?.stderr(Stdio::piped()).spawn()?;
+
+    let stderr = strace.stderr.as_mut().context("no stderr")?;
+    let line = BufReader::new(stderr).lines().next_line().await?.unwrap_or_default();
+    ensure!(line.contains("attached"), "strace failed: {line}");
+    Ok(strace)
+}
+
+#[tokio::test]
+async fn hung_disk_in_idle_cluster_fails_check_and_prevents_removal() -> Result<()> {
+    // Attaching to a process needs root, as namespaces do.
+    require!(Namespaces, Binary("strace"));
+    let lab = Lab::loopback(Topology::new().globals(3).manifests(&[&mesh("default")])).await?;
+    lab.cli("cluster transfer-leader --to 1").ok().await?;
+    lab.cli("check").ok().await?;
+
+    let strace = hang_disk(&lab, "global-2").await?;
+    lab.cli_at("global-1", "check").exits(1).await?.assert_stdout("it has not synced log entry");
+    drop(strace);
+    eventually("the disk recovers", || lab.cli("check").ok()).await?;
+
+    let strace = hang_disk(&lab, "global-2").await?;
+    let remove = lab.cli_at("global-1", "cluster remove 3");
+    remove.fails(1, "the cluster would lose quorum").await?.assert_stderr("node 2 (");
+    write_policy(&lab, "global-1", "after").await?;
+
+    // A traced process is not reaped until its tracer exits.
+    drop(strace);
+    lab.finish()
+}
+
+/// Sends a request with a user token, and returns the status.
+async fn status_with_token(
+    lab: &Lab,
+    node: &str,
+    token: &str,
+    call: &str,
+    body: Value,
+) -> Result<u16> {
+    let (method, path) = call.split_once(' ').context("no method")?;
+    let request = hyper::Request::builder()
+        .method(method)
+        .uri(path)
+        .header("authorization", format!("Bearer {token}"))
+        .header("content-type", "application/json")
+        .body(body.to_string())?;
+    Ok(lab.rest(node)?.http().await?.send(request).await?.status)
+}
+
+#[tokio::test]
+async fn lagging_follower_knows_new_and_revoked_tokens() -> Result<()> {
+    require!(Namespaces);
+    let topology = Topology::new().globals(3).manifests(&[&mesh("default")]);
+    let lab = Lab::namespaces(topology).await?;
+    lab.cli("cluster transfer-leader --to 1").ok().await?;
+    let lag = Link { delay: Duration::from_millis(500), ..Link::default() };
+    lab.set_one_way_links("global-1", "global-3", lag)?;
+
+    // This also creates the first signing key.
+    let user = json!({"name": "ann", "groups": ["mesh-system:admin"], "validFor": "1h"});
+    let token =
+        lab.rest("global-1")?.request("POST", "/tokens/user", Some(&user)).await?.ok()?.body;
+    let call = |call, body| status_with_token(&lab, "global-3", &token, call, body);
+    assert_eq!(call("GET /meshes", Value::Null).await?, 200);
+
+    lab.write("ann.token", &token)?;
+    lab.cli_at("global-1", "token revoke --file ann.token").ok().await?;
+    let new_mesh = json!({"type": "Mesh", "name": "new"});
+    let statuses = futures::future::try_join_all([
+        call("GET /meshes", Value::Null),
+        call("PUT /meshes/new", new_mesh.clone()),
+        call("POST /_transactions", json!({"operations": [{"put": new_mesh}]})),
+        call("POST /tokens/user", user),
+        call("POST /_cluster/leader", json!({"to": 2})),
+    ]);
+    assert_eq!(statuses.await?, [401; 5]);
     lab.finish()
 }
 

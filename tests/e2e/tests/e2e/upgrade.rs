@@ -217,8 +217,7 @@ impl Upgrade<'_> {
     async fn propagate_change(&self) -> Result<()> {
         let change = self.changes.replace(self.changes.get() + 1);
         let policy = format!("{ALLOW_ALL}labels: {{change: '{change}'}}\n");
-        let stdout =
-            self.lab.cli("apply -f - --api-timeout 100s").stdin(&policy).ok().await?.stdout;
+        let stdout = self.lab.cli("apply -f -").stdin(&policy).ok().await?.stdout;
         let (_, suffix) = stdout.rsplit_once("version ").with_context(|| stdout.clone())?;
         let digits: String = suffix.chars().take_while(char::is_ascii_digit).collect();
         let version: u64 = digits.parse().with_context(|| stdout.clone())?;
