@@ -66,6 +66,10 @@ impl HistoryDbError {
             return true;
         }
         let Self::Sled(sled::Error::Io(error)) = self else { return false };
+        // A reader still has the database open. sled gives this error no kind of its own.
+        if error.to_string().starts_with("could not acquire lock") {
+            return true;
+        }
         matches!(
             error.kind(),
             PermissionDenied | QuotaExceeded | ReadOnlyFilesystem | StorageFull | WouldBlock

@@ -216,6 +216,21 @@ impl Fixture {
         i.checked_sub(1).map(|i| &self.states[i])
     }
 
+    /// Returns whether the database holds no group that ends at or before `version`.
+    fn is_swept_through(&self, version: u64) -> bool {
+        let Some((db, _)) = self.history.shared.lock().db.clone() else {
+            return false;
+        };
+
+        let oldest = db.groups_from(0).and_then(|mut groups| groups.next().transpose());
+        match oldest {
+            Ok(oldest) => oldest.is_none_or(|(_, index)| index.last > version),
+            // The sweep deleted the group during the read.
+            Err(HistoryDbError::Missing(_)) => false,
+            Err(error) => panic!("failed to read the oldest group: {error}"),
+        }
+    }
+
     /// Reads all pages, newest change first.
     async fn read_all(&self, filter: Filter) -> Vec<Change> {
         let version = self.machine.snapshot().version();
@@ -282,14 +297,7 @@ proptest! {
             fixture.assert_matches_log(0).await;
             fixture.command(codec::encode_compact(compact).unwrap());
             let compacted = fixture.machine.compacted();
-            let swept = async || {
-                let db = fixture.history.shared.lock().db.clone();
-                let old = |(db, _): (Arc<HistoryDb>, _)| {
-                    let oldest = db.groups_from(0).unwrap().next();
-                    oldest.is_some_and(|group| group.unwrap().1.last <= compacted)
-                };
-                db.is_some_and(|db| !old(db))
-            };
+            let swept = async || fixture.is_swept_through(compacted);
             let timeout = std::time::Duration::from_secs(20);
             // Compaction does not change the state, so wait for the sweep instead.
             higuma_testkit::poll_until("the sweep", timeout, swept, |swept| *swept).await.unwrap();

@@ -61,6 +61,30 @@ async fn rebuilds_lost_or_corrupt_history_from_log() {
     }
 }
 
+#[tokio::test]
+async fn waits_for_locked_database_instead_of_replacing_it() {
+    let mut fixture = Fixture::new(8);
+    fixture.apply(&Step::Put(0, 1, 2));
+    fixture.assert_matches_log(0).await;
+
+    // A slow reader keeps the database open while the writer reopens it.
+    let reader = fixture.history.shared.lock().db.clone();
+    fixture.restart(|_| {});
+    let has_tried = async || {
+        let state = fixture.history.shared.lock();
+        state.failure.is_some() || state.db.is_some()
+    };
+    let timeout = std::time::Duration::from_secs(60);
+    higuma_testkit::poll_until("an attempt to open", timeout, has_tried, |tried| *tried)
+        .await
+        .unwrap();
+    drop(reader);
+
+    fixture.assert_matches_log(0).await;
+    let databases = fs::read_dir(fixture.dir.path()).unwrap().count();
+    assert_eq!(databases, 1, "the database was quarantined");
+}
+
 #[test]
 fn rebuild_does_not_block_shutdown() {
     let mut fixture = Fixture::new(64);
