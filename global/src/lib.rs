@@ -6,6 +6,7 @@ mod flags;
 mod kds;
 mod kubernetes;
 mod mutant;
+mod pacing;
 mod run;
 mod secrets;
 #[cfg(feature = "simulation")]

@@ -6,6 +6,7 @@ use higuma_model::{Operation, SECRET_INPUTS, secret_updates};
 use higuma_store::Store;
 use tokio_util::sync::CancellationToken;
 
+use crate::pacing;
 use crate::zones::compare_and_swap;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -26,7 +27,7 @@ pub(crate) async fn run(store: Store, stop: CancellationToken) -> anyhow::Result
                 continue;
             }
             loop {
-                snapshots.changed().await?;
+                pacing::next_change(&mut snapshots).await?;
                 let before = std::mem::replace(&mut state, snapshots.borrow_and_update().clone());
                 if state.since(&before).keys().any(|key| SECRET_INPUTS.contains(&key.kind())) {
                     break;

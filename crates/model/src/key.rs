@@ -72,7 +72,7 @@ impl Key {
 
 impl PartialEq for Key {
     fn eq(&self, other: &Self) -> bool {
-        self.parts() == other.parts()
+        self.kind == other.kind && self.mesh_bytes == other.mesh_bytes && self.text == other.text
     }
 }
 
@@ -86,7 +86,13 @@ impl PartialOrd for Key {
 
 impl Ord for Key {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.parts().cmp(&other.parts())
+        self.kind.cmp(&other.kind).then_with(|| {
+            // If the meshes are equally long, one comparison covers both the mesh and the name.
+            if self.mesh_bytes == other.mesh_bytes {
+                return self.text.cmp(&other.text);
+            }
+            self.mesh().cmp(other.mesh())
+        })
     }
 }
 

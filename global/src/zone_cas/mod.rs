@@ -26,6 +26,7 @@ use higuma_store::{Store, WriteError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::pacing;
 use crate::zones::{ZoneRegistry, compare_and_swap, now, supporting_zone_cas};
 use input::{Input, Reads};
 pub(crate) use issue::IssueError;
@@ -73,7 +74,7 @@ pub(crate) async fn run(registry: ZoneRegistry, stop: CancellationToken) -> anyh
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             changed = streams.changed() => changed?,
-            changed = snapshots.changed() => if changed.is_err() {
+            changed = pacing::next_change(&mut snapshots) => if changed.is_err() {
                 // The store has stopped, and its task reports the error.
                 stop.cancelled().await;
                 return Ok(());

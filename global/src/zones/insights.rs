@@ -18,6 +18,8 @@ use tokio_util::sync::CancellationToken;
 use super::streams::{OpenStreams, Stream, connection};
 use super::{ZoneRegistry, now, request_id, unchanged_check};
 
+use crate::pacing;
+
 /// Number of subscriptions retained per insight, as in Kuma.
 const MAX_SUBSCRIPTIONS: usize = 10;
 
@@ -52,7 +54,7 @@ pub(crate) async fn run(registry: ZoneRegistry, stop: CancellationToken) -> anyh
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             changed = streams.changed() => changed?,
-            changed = snapshots.changed() => if changed.is_err() {
+            changed = pacing::next_change(&mut snapshots) => if changed.is_err() {
                 // The store has stopped, and its task reports the error.
                 stop.cancelled().await;
                 return Ok(());

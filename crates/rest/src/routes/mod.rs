@@ -32,6 +32,8 @@ pub(crate) struct Route {
     method: Method,
     /// `{mesh}` is a mesh, `{type}` the path of one of `kinds`, and any other placeholder a name.
     pub(crate) path: &'static str,
+    /// The parts of `path` between its slashes.
+    segments: Vec<&'static str>,
     kinds: fn(Kind) -> bool,
     pub(crate) rule: Rule,
     /// Empty for a route that the OpenAPI document omits.
@@ -131,6 +133,7 @@ impl Route {
         Self {
             method,
             path,
+            segments: path.trim_matches('/').split('/').collect(),
             kinds: |_| true,
             rule,
             summary,
@@ -164,25 +167,29 @@ impl Route {
         Self { response, ..self }
     }
 
-    fn matches(&self, path: &str) -> Option<Params> {
-        let (mut segments, mut values) = (path.split('/'), (None, None, None));
-        for expected in self.path.trim_matches('/').split('/') {
-            match (expected, segments.next()?) {
-                ("{type}", segment) => values.0 = Some(segment),
-                ("{mesh}", segment) if !segment.is_empty() => values.1 = Some(segment),
-                (_, segment) if expected.starts_with('{') && !segment.is_empty() => {
-                    values.2 = Some(segment)
-                }
-                (_, segment) if segment == expected => {}
+    fn matches(&self, segments: &[&str]) -> Option<Params> {
+        if segments.len() != self.segments.len() {
+            return None;
+        }
+
+        let mut type_path = None;
+        let mut mesh = None;
+        let mut name = None;
+        for (&expected, &segment) in self.segments.iter().zip(segments) {
+            match expected {
+                "{type}" => type_path = Some(segment),
+                "{mesh}" if !segment.is_empty() => mesh = Some(segment),
+                _ if expected.starts_with('{') && !segment.is_empty() => name = Some(segment),
+                _ if segment == expected => {}
                 _ => return None,
             }
         }
-        segments.next().is_none().then_some(())?;
-        let kind = match values.0 {
+
+        let kind = match type_path {
             Some(path) => Some(Kind::from_path(path).filter(|kind| (self.kinds)(*kind))?),
             None => None,
         };
-        Some(Params { kind, mesh: values.1.map(Into::into), name: values.2.map(Into::into) })
+        Some(Params { kind, mesh: mesh.map(Into::into), name: name.map(Into::into) })
     }
 }
 
@@ -195,15 +202,26 @@ fn normalize(path: &str) -> String {
     }
 }
 
+/// A route, and the values of its placeholders in a request's path.
+type Match = (&'static Route, Params);
+
 /// Returns the routes that share the first path template that matches.
-fn candidates(path: &str) -> impl Iterator<Item = (&'static Route, Params)> {
-    let (path, mut first) = (normalize(path), None);
-    let matching = ROUTES.iter().filter_map(move |route| Some((route, route.matches(&path)?)));
-    matching.filter(move |(route, _)| *first.get_or_insert(route.path) == route.path)
+fn candidates(path: &str) -> Vec<Match> {
+    let path = normalize(path);
+    let segments: Vec<&str> = path.split('/').collect();
+
+    let mut found: Vec<Match> = Vec::new();
+    for route in ROUTES.iter() {
+        let has_other_template = found.first().is_some_and(|(first, _)| first.path != route.path);
+        if !has_other_template && let Some(params) = route.matches(&segments) {
+            found.push((route, params));
+        }
+    }
+    found
 }
 
-pub(crate) fn find(method: &Method, path: &str) -> Option<(&'static Route, Params)> {
-    candidates(path).find(|(route, _)| route.method == *method)
+pub(crate) fn find(method: &Method, path: &str) -> Option<Match> {
+    candidates(path).into_iter().find(|(route, _)| route.method == *method)
 }
 
 /// Calls the handler of a request's route.
@@ -213,7 +231,7 @@ pub(crate) async fn dispatch(State(api): Shared, mut request: Request) -> Respon
         request.extensions_mut().insert(params);
         return handler(request, api).await;
     }
-    let served = candidates(path).filter(|(route, _)| route.handler.is_some());
+    let served = candidates(path).into_iter().filter(|(route, _)| route.handler.is_some());
     let allowed = served.map(|(route, _)| route.method.as_str()).collect::<Vec<_>>().join(", ");
     let Some(allow) = HeaderValue::from_str(&allowed).ok().filter(|allow| !allow.is_empty()) else {
         return ApiError::no_route(path).into_response();
