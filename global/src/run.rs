@@ -83,9 +83,9 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     metrics.register(|registry| registry.register_collector(store.collector()));
     tracing::info!(cluster = %store.cluster_id(), rest = %args.rest_address(), "running");
 
-    tasks.spawn("readiness", track_readiness(store.clone(), ready.clone(), tasks.token()));
     tasks.spawn("divergence", divergence::monitor(store.clone(), metrics.clone(), tasks.token()));
     let zone_registry = serve_zones(&store, &args, &metrics, (kds, transport), &mut tasks);
+    tasks.spawn("readiness", track_readiness(zone_registry.clone(), ready.clone(), tasks.token()));
     let api = Arc::new(Api {
         store: store.clone(),
         role: Role::Global,
@@ -162,12 +162,14 @@ async fn serve_until_shutdown(
     Ok(())
 }
 
-/// Reports the node as ready while a leader with a quorum confirms its reads.
+/// Reports the node as ready, and lets it serve zones, while a leader with a quorum confirms its
+/// reads.
 async fn track_readiness(
-    store: Store,
+    zones: ZoneRegistry,
     ready: watch::Sender<Readiness>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
+    let store = &zones.store;
     let confirm_reads = async {
         loop {
             match store.read(Consistency::Linearizable).await {
@@ -176,7 +178,10 @@ async fn track_readiness(
                     tokio::time::sleep(READINESS_INTERVAL).await;
                 }
                 // The read has already waited for a leader.
-                Err(_) => ready.send_modify(|ready| ready.wait("cluster", NO_QUORUM)),
+                Err(_) => {
+                    ready.send_modify(|ready| ready.wait("cluster", NO_QUORUM));
+                    zones.report_quorum_lost();
+                }
             }
         }
     };

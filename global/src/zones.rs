@@ -41,7 +41,7 @@ use higuma_model::{
 };
 use higuma_store::{Consistency, Store, WriteError};
 use serde_json::{Map, Value};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 pub(crate) use insights::run as run_insights;
 pub(crate) use leases::run as run_leases;
@@ -64,13 +64,20 @@ pub(crate) struct ZoneRegistry {
     pub(crate) reports: Reports,
     /// `--state-quota`, in bytes.
     pub(crate) quota: u64,
+    quorum_lost: Arc<Notify>,
 }
 
 impl ZoneRegistry {
     pub(crate) fn new(store: Store) -> Self {
         let streams = Streams::new(store.node());
         let reports = Reports::new(store.clone(), streams.clone());
-        Self { store, streams, reports, quota: DEFAULT_QUOTA_BYTES }
+        Self { store, streams, reports, quota: DEFAULT_QUOTA_BYTES, quorum_lost: Arc::default() }
+    }
+
+    /// Closes the zones' streams because this node's state may be outdated. Admitting a zone again
+    /// takes a linearizable read.
+    pub(crate) fn report_quorum_lost(&self) {
+        self.quorum_lost.notify_waiters();
     }
 
     /// Rejects a batch that grows a zone's resources beyond half of the quota.
@@ -256,6 +263,10 @@ impl Zones for ZoneRegistry {
             return Ok(());
         }
         Err(denied(format!("the zone is disabled; apply Zone {zone} with `enabled: true`")))
+    }
+
+    async fn quorum_lost(&self) {
+        self.quorum_lost.notified().await;
     }
 
     fn observe(&self, event: ZoneEvent) {

@@ -50,13 +50,6 @@ impl rest::Progress for LocalProgress {
         }
     }
 
-    fn global_problem(&self) -> Option<String> {
-        match self.sync_state.borrow().as_ref()?.state() {
-            ClientState::Connecting { last_error } => last_error,
-            _ => None,
-        }
-    }
-
     fn zone(&self, zone: &str) -> Option<ZoneProgress> {
         if *self.zone.name != *zone {
             return None;

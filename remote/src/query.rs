@@ -7,9 +7,10 @@ use std::time::Duration;
 use futures::future::{join_all, select_ok};
 use higuma_api::insight::Edge;
 use higuma_api::query::{
-    ProxyId, ProxyStatus, Query, QueryError, Reply, Versions, ZoneTraffic, decode_reply, encode,
-    parse,
+    ProxyId, ProxyStatus, Query, QueryError, Reply, Versions, ZoneHealth, ZoneTraffic,
+    decode_reply, encode, parse,
 };
+use higuma_kds::ClientState;
 use higuma_model::spec::Presence;
 use higuma_model::{Key, Kind};
 use higuma_store::NodeId;
@@ -18,6 +19,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
+use crate::leader::global::GlobalSync;
 use crate::zone::Zone;
 
 /// The time that other replicas have to contribute to a reply. It is shorter than any query's timeout.
@@ -56,7 +58,16 @@ pub(crate) async fn answer_global(zone: &Arc<Zone>, query: &[u8]) -> Vec<u8> {
 /// Answers for the whole zone.
 pub(crate) async fn answer(zone: &Arc<Zone>, query: &Query) -> Reply {
     match query {
-        Query::Trace(_) | Query::Receive(_) => answer_locally(zone, query).await,
+        Query::Trace(_) | Query::Receive(_) | Query::ProbeGlobal => {
+            answer_locally(zone, query).await
+        }
+        Query::Health => match zone.store.leader() {
+            Some(leader) if leader != zone.store.node() => {
+                let reply = zone.store.call_peer(leader, encode(query).into()).await;
+                decode_reply(&reply.ok_or(QueryError::ZoneUnavailable)?)
+            }
+            _ => answer_locally(zone, query).await,
+        },
         Query::Agent(proxy, _) if zone.agents.get(&key(proxy)).is_some() => {
             answer_locally(zone, query).await
         }
@@ -113,12 +124,12 @@ fn merge_traffic(parts: Vec<ZoneTraffic>) -> ZoneTraffic {
 }
 
 /// Returns the other replicas that respond.
-fn peers(zone: &Zone) -> Vec<NodeId> {
+pub(crate) fn peers(zone: &Zone) -> Vec<NodeId> {
     let peers = zone.replicas.as_ref().map(|replicas| replicas.view().peers).unwrap_or_default();
     peers.iter().filter(|(_, peer)| !peer.is_silent(Instant::now())).map(|(id, _)| *id).collect()
 }
 
-async fn call_peer(zone: &Zone, peer: NodeId, query: &Query) -> Reply {
+pub(crate) async fn call_peer(zone: &Zone, peer: NodeId, query: &Query) -> Reply {
     let reply = zone.store.call_peer(peer, encode(query).into()).await;
     decode_reply(&reply.ok_or(QueryError::ProxyUnavailable)?)
 }
@@ -153,14 +164,46 @@ async fn gather_by_node<T: DeserializeOwned>(
     Ok([(zone.store.node(), parse(own)?)].into_iter().chain(others).collect())
 }
 
-/// Answers for the proxies that are connected to this replica.
+/// Answers for this replica and the proxies that are connected to it.
 async fn answer_locally(zone: &Arc<Zone>, query: &Query) -> Reply {
-    if let Query::Agent(proxy, inner) = query {
-        let agent = zone.agents.get(&key(proxy)).ok_or(QueryError::ProxyUnavailable)?;
-        return timeout(query.timeout(), agent.query(inner))
-            .await
-            .unwrap_or(Err(QueryError::Timeout));
+    match query {
+        Query::Agent(proxy, inner) => {
+            let agent = zone.agents.get(&key(proxy)).ok_or(QueryError::ProxyUnavailable)?;
+            let reply = timeout(query.timeout(), agent.query(inner)).await;
+            reply.unwrap_or(Err(QueryError::Timeout))
+        }
+        Query::Health => Ok(encode(&health(zone).await)),
+        Query::ProbeGlobal => {
+            let global = zone.global.get().ok_or(QueryError::Unsupported)?;
+            Ok(encode(&global.can_connect().await))
+        }
+        _ => evaluate(zone, query).await,
     }
+}
+
+/// Makes a test write and returns the zone's problems. Only the leader knows all of them.
+async fn health(zone: &Zone) -> ZoneHealth {
+    let mut health = ZoneHealth::default();
+    if let Err(error) = zone.store.probe_write().await {
+        health.write_error = Some(error.to_string());
+    }
+
+    match zone.global.get().and_then(GlobalSync::state) {
+        Some(ClientState::Connecting { last_error }) => health.global_error = last_error,
+        Some(ClientState::Fenced { reason }) => health.fenced = Some(reason),
+        Some(ClientState::Syncing | ClientState::Synced { .. }) | None => {}
+    }
+
+    for (id, member) in zone.store.cluster_after_sync().await.health.members {
+        if let Some(problem) = member.problem {
+            health.replica_problems.insert(id, problem);
+        }
+    }
+    health
+}
+
+/// Answers a query about the proxies on the blocking pool.
+async fn evaluate(zone: &Arc<Zone>, query: &Query) -> Reply {
     let (zone, query) = (zone.clone(), query.clone());
     let evaluation = spawn_blocking(move || {
         let view = zone.views.borrow().clone();
@@ -175,7 +218,9 @@ async fn answer_locally(zone: &Arc<Zone>, query: &Query) -> Reply {
             }
             Query::Traffic(mesh) => encode(&zone.agents.traffic(&view.world, mesh)),
             Query::Versions => encode(&zone.agents.versions()),
-            Query::Agent(..) | Query::ZoneToken(..) => return Err(QueryError::Unsupported),
+            Query::Agent(..) | Query::ZoneToken(..) | Query::Health | Query::ProbeGlobal => {
+                return Err(QueryError::Unsupported);
+            }
         })
     });
     evaluation.await.map_err(|error| QueryError::Failed(error.to_string()))?

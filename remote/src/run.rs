@@ -126,11 +126,12 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         sync_state: sync_state_tx,
         ready,
     };
-    let global = (!args.global.is_empty()).then_some(global);
-    if global.is_none() {
+    if args.global.is_empty() {
         tracing::info!("running standalone: meshes and policies are managed in this zone");
+    } else {
+        zone.global.get_or_init(|| global);
     }
-    tasks.spawn("leader", Leader { zone, leader_since: leader_since_tx, global }.run());
+    tasks.spawn("leader", Leader { zone, leader_since: leader_since_tx }.run());
     tasks.spawn("store", supervise_store(store, tasks.token()));
     tasks.run_until_signal(SHUTDOWN_TIMEOUT).await
 }
@@ -333,6 +334,7 @@ pub(crate) fn assemble(
         start: StartLatch::new(&args.role(), &store.snapshot()),
         store: store.clone(),
         api: OnceLock::new(),
+        global: OnceLock::new(),
         mirroring: Mirroring::new(store.clone(), args.role(), args.loopback(), args.state_quota),
         views,
         connected: ConnectedProxies::new(http::max_authenticated_connections()),

@@ -56,10 +56,8 @@ pub async fn start(
         sync_state: watch::Sender::new(None),
         ready,
     };
-    tasks.spawn(
-        "leader",
-        Leader { zone, leader_since: leader_since_tx, global: Some(global) }.run(),
-    );
+    zone.global.get_or_init(|| global);
+    tasks.spawn("leader", Leader { zone, leader_since: leader_since_tx }.run());
     tasks.spawn("store", supervise_store(store.clone(), tasks.token()));
     Ok(store)
 }

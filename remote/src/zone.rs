@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::leader::global::GlobalSync;
 use crate::progress::Rejected;
 use crate::replica::acks::Acks;
 use crate::replica::admission::AddressIndex;
@@ -49,6 +50,8 @@ pub(crate) struct Zone {
     pub(crate) store: Store,
     /// The REST API, once it is built. It owns the zone, so a strong reference would be a cycle.
     pub(crate) api: OnceLock<Weak<Api>>,
+    /// The link to the global control plane. It is never set in a standalone zone.
+    pub(crate) global: OnceLock<GlobalSync>,
     pub(crate) mirroring: Arc<Mirroring>,
     /// `None` outside Kubernetes.
     pub(crate) kubernetes: Option<higuma_kubernetes::Watcher>,

@@ -42,7 +42,8 @@ pub struct MemberHealth {
     pub synced_index: Option<u64>,
     /// The reason why the member cannot help to commit a write.
     pub problem: Option<String>,
-    /// The members that respond to the leader, but not to this member.
+    /// The members that respond to the leader, but that this member cannot reach, or only with small
+    /// packets.
     pub unreachable_peers: Vec<NodeId>,
 }
 

@@ -55,6 +55,10 @@ messages! {
         Versions,
         /// A new zone token, for the named administrator of the global control plane.
         ZoneToken(ZoneTokenRequest, String),
+        /// The [`ZoneHealth`] as the zone's leader sees it.
+        Health,
+        /// A `bool`: whether the replica that receives the query can connect to the global.
+        ProbeGlobal,
     }
 
     /// A query to an agent. Each variant names its result.
@@ -128,6 +132,20 @@ messages! {
         pub generation: u32,
         pub backend: String,
         pub trusted_backends: Vec<String>,
+    }
+
+    /// The problems of a zone's control plane.
+    #[derive(Default)]
+    #[serde(default)]
+    pub struct ZoneHealth {
+        /// The last error, while the zone is not connected to its global control plane.
+        pub global_error: Option<String>,
+        /// The reason the zone is fenced, if it is.
+        pub fenced: Option<String>,
+        /// The error of a test write, if it failed.
+        pub write_error: Option<String>,
+        /// By replica ID, the reason why that replica cannot help to commit a write.
+        pub replica_problems: BTreeMap<u64, String>,
     }
 
     /// Numbers of connected proxies by version.
@@ -296,8 +314,8 @@ impl Query {
     /// Returns how long the querying node waits. Each further hop waits less than the one before.
     pub fn timeout(&self) -> Duration {
         Duration::from_secs(match self {
-            Self::Agent(_, AgentQuery::Admin(_)) | Self::ZoneToken(..) => 8,
-            Self::Agent(..) => 4,
+            Self::Agent(_, AgentQuery::Admin(_)) | Self::ZoneToken(..) | Self::Health => 8,
+            Self::Agent(..) | Self::ProbeGlobal => 4,
             _ => 2,
         })
     }

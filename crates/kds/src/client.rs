@@ -27,7 +27,7 @@ use crate::server::MAX_MESSAGE_BYTES;
 use crate::{Fence, Mutant, query};
 pub use adopt::{AdoptError, Adoption, PreviewError};
 use adopt::{AdoptRequest, Previewer};
-pub use dial::AddressError;
+pub use dial::{AddressError, can_connect};
 use dial::{Dialer, reconnect_backoff};
 
 /// Time a fenced zone stays connected before trying another node. A fence requires operator action,

@@ -74,6 +74,12 @@ pub trait Zones: Inbox {
     /// those from unknown zones must be ignored.
     fn report(&self, report: ZoneReport);
 
+    /// Completes when this node next finds that it may be missing changes. That closes its streams,
+    /// so that zones fail over to another node.
+    async fn quorum_lost(&self) {
+        std::future::pending().await
+    }
+
     /// Returns the registry in which the server keeps each zone's query stream.
     fn queries(&self) -> ZoneQueries {
         ZoneQueries::default()

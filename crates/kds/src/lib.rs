@@ -35,7 +35,9 @@ mod loopback;
 mod testing;
 
 pub use adoption::{AdoptionPlan, ResourceRef};
-pub use client::{AddressError, AdoptError, Adoption, Client, ClientState, PreviewError, client};
+pub use client::{
+    AddressError, AdoptError, Adoption, Client, ClientState, PreviewError, can_connect, client,
+};
 pub use hello::{CERTIFICATE, CLIENT_ID, Certificate, Hello};
 pub use mutant::Mutant;
 pub use query::ZoneQueries;

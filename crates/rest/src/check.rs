@@ -6,10 +6,10 @@ use std::sync::Arc;
 use futures::future::join_all;
 use higuma_api::check::{Check, Checks, Finding, Status};
 use higuma_api::cluster::{Cluster, Member};
-use higuma_api::progress::{Notice, Propagation};
-use higuma_api::query::{Query, QueryError, Versions};
+use higuma_api::progress::{Notice, Propagation, ZoneProgress};
+use higuma_api::query::{Query, QueryError, Versions, ZoneHealth};
 use higuma_model::spec::ZoneInsight;
-use higuma_model::{Key, Kind, Snapshot, unmatched_references};
+use higuma_model::{Key, Kind, Role, Snapshot, unmatched_references};
 use higuma_store::WriteError;
 
 use crate::api::Api;
@@ -28,6 +28,10 @@ const MAX_LAG: u64 = 1_000;
 const SLOW_MEMBER_MS: f64 = 1_000.0;
 /// The free part of the state quota, in bytes, below which a typical resource no longer fits.
 const MIN_FREE_QUOTA: u64 = 1 << 10;
+/// The length to which a problem that a zone reports is shortened.
+const MAX_PROBLEM_CHARS: usize = 300;
+
+type HealthReply = Result<ZoneHealth, QueryError>;
 
 fn finding(status: Status, message: String, fix: &str) -> Finding {
     Finding { status, message, fix: Some(fix.to_owned()).filter(|fix| !fix.is_empty()) }
@@ -46,8 +50,13 @@ pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
         let cluster = api.store.cluster_after_sync().await;
         (write.err(), cluster::describe(api, &cluster))
     };
-    let ((write_error, cluster), (), versions, policies) =
-        tokio::join!(probe, api.progress.refresh(), versions(api, &state), policies);
+    let ((write_error, cluster), (), versions, health, policies) = tokio::join!(
+        probe,
+        api.progress.refresh(),
+        versions(api, &state),
+        zone_health(api, &state),
+        policies
+    );
     let propagation = progress::propagation(api);
     let checks = [
         (
@@ -60,7 +69,7 @@ pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
             "the members have the same state, and free disk space",
             [storage(&cluster), quota(api, &state)].concat(),
         ),
-        ("zones", "every zone is online and in sync", zones(api, &propagation)),
+        ("zones", "every zone is online and in sync", zones(api, &propagation, health)),
         (
             "ingresses",
             "every zone with proxies can be called from the others",
@@ -203,16 +212,78 @@ fn storage(cluster: &Cluster) -> Vec<Finding> {
     diverged.chain(low).collect()
 }
 
-fn zones(api: &Api, propagation: &Propagation) -> Vec<Finding> {
-    let unreachable = api.progress.global_problem().map(|error| {
-        let message = format!("the global control plane is unreachable: {error}");
-        finding(
-            Status::Fail,
-            message,
-            "proxies keep working, but policies and other zones are not updated until it is back",
-        )
-    });
-    let mut findings = Vec::from_iter(unreachable);
+/// Asks the leader of each zone for its problems.
+async fn zone_health(api: &Api, state: &Snapshot) -> BTreeMap<String, HealthReply> {
+    let mut queries = Vec::new();
+    for zone in expiry::zones(api, state) {
+        queries.push(async move {
+            let reply = api.query(&zone, &Query::Health).await;
+            (zone, reply)
+        });
+    }
+    join_all(queries).await.into_iter().collect()
+}
+
+/// Reports the problems of a zone's link to the global, as seen from inside that zone.
+fn global_link(name: &str, health: HealthReply) -> Option<Finding> {
+    let health = match health {
+        Ok(health) => health,
+        Err(error) => {
+            let message = format!("the leader of zone {name} did not report its state: {error}");
+            return Some(finding(Status::Unknown, message, "run `higuma check` at the leader"));
+        }
+    };
+
+    if let Some(reason) = &health.fenced {
+        return Some(fenced(name, reason));
+    }
+    let message = format!("cannot sync with the global control plane: {}", health.global_error?);
+    let fix = "proxies keep working, but policies and other zones are not updated until it is back";
+    Some(finding(Status::Fail, message, fix))
+}
+
+fn fenced(name: &str, reason: &str) -> Finding {
+    let message = format!("zone {name} is fenced: {reason}");
+    finding(Status::Fail, message, "review and run `higuma zone adopt`")
+}
+
+/// Reports a zone's failed replicas. Without its health, only the silent ones are known.
+fn replicas(name: &str, progress: &ZoneProgress, health: Option<&ZoneHealth>) -> Vec<Finding> {
+    let shorten = |text: &str| text.chars().take(MAX_PROBLEM_CHARS).collect::<String>();
+    let fix = "run `higuma check` in the zone";
+
+    let mut findings = Vec::new();
+    if let Some(error) = health.and_then(|health| health.write_error.as_ref()) {
+        let message = format!("a test write in zone {name} failed: {}", shorten(error));
+        findings.push(finding(Status::Fail, message, fix));
+    }
+
+    for replica in &progress.replicas {
+        let id = replica.id;
+        if replica.silent {
+            let message = format!("replica {id} of zone {name} is not responding");
+            findings.push(finding(Status::Fail, message, "start or replace it"));
+        } else if let Some(problem) = health.and_then(|health| health.replica_problems.get(&id)) {
+            let message = format!("replica {id} of zone {name}: {}", shorten(problem));
+            findings.push(finding(Status::Fail, message, fix));
+        }
+    }
+    findings
+}
+
+fn zones(
+    api: &Api,
+    propagation: &Propagation,
+    mut health: BTreeMap<String, HealthReply>,
+) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    // The check of the quorum covers this node's own replicas.
+    if let Some(name) = api.role.zone()
+        && let Some(own) = health.remove(&**name)
+    {
+        findings.extend(global_link(name, own));
+    }
+
     for (name, zone) in propagation.unreported.iter() {
         let (status, state) = match (zone.excluded, zone.online) {
             (true, _) => (Status::Warning, "is not connected"),
@@ -224,20 +295,17 @@ fn zones(api: &Api, propagation: &Propagation) -> Vec<Finding> {
         findings.push(finding(status, format!("zone {name} {state}: {}", zone.reason), fix));
     }
     for (name, zone) in &propagation.zones {
-        let fenced = zone.fenced.iter().map(|why| {
-            (format!("zone {name} is fenced: {why}"), "review and run `higuma zone adopt`")
-        });
-        let rejected = zone.rejected.iter().map(|why| (format!("zone {name}: {why}"), ""));
-        let silent = zone.replicas.iter().filter(|replica| replica.silent);
-        let silent = silent.map(|it| {
-            (format!("replica {} of zone {name} is not responding", it.id), "start or replace it")
-        });
-        findings.extend(
-            fenced
-                .chain(rejected)
-                .chain(silent)
-                .map(|(message, fix)| finding(Status::Fail, message, fix)),
-        );
+        if api.role == Role::Global
+            && let Some(reason) = &zone.fenced
+        {
+            findings.push(fenced(name, reason));
+        }
+        if let Some(rejected) = &zone.rejected {
+            findings.push(finding(Status::Fail, format!("zone {name}: {rejected}"), ""));
+        }
+
+        let health = health.get(name).and_then(|reply| reply.as_ref().ok());
+        findings.extend(replicas(name, zone, health));
     }
     findings
 }
@@ -251,8 +319,8 @@ fn ingresses(api: &Api, state: &Snapshot) -> Vec<Finding> {
             .collect::<BTreeSet<_>>()
     };
     let (with_proxies, with_ingress) = (zones(Kind::Dataplane), zones(Kind::ZoneIngress));
-    let is_multizone = with_proxies.union(&with_ingress).count() > 1
-        && !matches!(api.role, higuma_model::Role::Standalone(_));
+    let is_multizone =
+        with_proxies.union(&with_ingress).count() > 1 && !matches!(api.role, Role::Standalone(_));
     let missing = with_proxies.difference(&with_ingress).filter(|_| is_multizone);
     let describe = |zone| {
         format!("zone {zone} has no connected ingress, so other zones cannot call its services")

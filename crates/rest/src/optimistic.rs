@@ -2,7 +2,8 @@
 //!
 //! A write is first admitted against this node's state, which may be outdated, and its log entry
 //! carries checks on what admission read. That takes one round trip. Any answer that does not come
-//! from the log, such as a rejection or "unchanged", is decided again after a linearizable read.
+//! from the log, such as a rejection, a replay or "unchanged", is decided again after a linearizable
+//! read.
 
 use std::sync::Arc;
 

@@ -30,11 +30,6 @@ pub trait Progress: Send + Sync {
         future::ready(Err(QueryError::ZoneUnavailable)).boxed()
     }
 
-    /// Returns the reason this zone cannot reach its global control plane, if this node knows of one.
-    fn global_problem(&self) -> Option<String> {
-        None
-    }
-
     /// Returns a zone's progress, or `None` if no reachable node holds its streams.
     fn zone(&self, zone: &str) -> Option<ZoneProgress>;
 

@@ -112,7 +112,7 @@ async fn attempt(
         && let Some(first) = idempotency_key.lookup(ACTION, &snapshot)?
     {
         let response = request.response(&first.effects, first.version);
-        return Ok(Attempt::Committed(ApiResponse { replayed: true, ..response }));
+        return Ok(Attempt::Unwritten(ApiResponse { replayed: true, ..response }));
     }
 
     let mut plan = request.plan(api, &snapshot, now()).await?;

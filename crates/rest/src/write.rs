@@ -98,7 +98,7 @@ impl WriteRequest<'_> {
         let now = now();
         let id = snapshot.request_id(now, random());
         if let Some(response) = self.recorded_response(&snapshot, id)? {
-            return Ok(Attempt::Committed(response));
+            return Ok(Attempt::Unwritten(response));
         }
 
         let admission = Admission {

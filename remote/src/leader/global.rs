@@ -26,13 +26,28 @@ pub(crate) struct GlobalSync {
 }
 
 impl GlobalSync {
+    /// Returns the state of the connection, or `None` if this replica is not the leader.
+    pub(crate) fn state(&self) -> Option<ClientState> {
+        self.sync_state.borrow().as_ref().map(|adoption| adoption.state())
+    }
+
+    /// Returns whether this replica can connect to any global node.
+    pub(crate) async fn can_connect(&self) -> bool {
+        let tls = self.transport.as_ref().map(Transport::grpc_client);
+        higuma_kds::can_connect(&self.urls(), tls).await
+    }
+
+    fn urls(&self) -> Vec<String> {
+        let scheme = if self.transport.is_some() { "grpcs" } else { "grpc" };
+        self.nodes.iter().map(|address| format!("{scheme}://{address}")).collect()
+    }
+
     /// Syncs until shutdown. The next leader resumes from the stored position.
     pub(super) async fn run(&self, zone: &Arc<Zone>) -> anyhow::Result<()> {
         let (reports_tx, reports) = watch::channel(ZoneReport::default());
-        let scheme = if self.transport.is_some() { "grpcs" } else { "grpc" };
         let (adoption, client) = higuma_kds::client(Client {
             zone: zone.name.clone(),
-            globals: self.nodes.iter().map(|address| format!("{scheme}://{address}")).collect(),
+            globals: self.urls(),
             tls: self.transport.as_ref().map(Transport::grpc_client),
             pinned: None,
             snapshots: zone.store.watch(),

@@ -4,6 +4,7 @@
 pub(crate) mod adopt;
 pub(crate) mod gc;
 pub(crate) mod global;
+mod handover;
 mod inbox;
 mod mtls;
 pub(crate) mod services;
@@ -16,13 +17,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::zone::Zone;
-use global::GlobalSync;
 
 pub(crate) struct Leader {
     pub(crate) zone: Arc<Zone>,
     pub(crate) leader_since: watch::Sender<Option<Instant>>,
-    /// `None` in a standalone zone.
-    pub(crate) global: Option<GlobalSync>,
 }
 
 impl Leader {
@@ -52,7 +50,7 @@ impl Leader {
     async fn lead(&self) -> anyhow::Result<()> {
         // Boxed, because an unoptimized build copies these large futures on the stack.
         let sync = Box::pin(async {
-            match &self.global {
+            match self.zone.global.get() {
                 Some(global) => global.run(&self.zone).await,
                 None => Ok(()),
             }
@@ -62,6 +60,7 @@ impl Leader {
             biased;
             result = tasks => result.map(drop),
             never = Box::pin(self.zone.mirroring.reconcile()) => match never {},
+            never = Box::pin(handover::run(&self.zone)) => match never {},
         }
     }
 }

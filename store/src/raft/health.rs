@@ -135,23 +135,33 @@ impl RaftNode {
             if reachable_for > Some(self.timers.request_timeout()) {
                 settled.insert(id);
             }
+            let mut unreachable_peers = [observed.unreachable, observed.behind_black_hole].concat();
+            unreachable_peers.sort_unstable();
+            unreachable_peers.dedup();
+
             let member = MemberHealth {
                 round_trip: observed.round_trip,
                 sync_time: observed.sync_time,
                 synced_index: self.synced_index(id),
                 problem: self.replication_problem(id),
-                unreachable_peers: observed.unreachable,
+                unreachable_peers,
             };
             members.insert(id, member);
         }
 
+        let behind_black_hole = self.peers_behind_black_hole();
         for (id, member) in &mut members {
             member.unreachable_peers.retain(|peer| settled.contains(id) && settled.contains(peer));
+            if behind_black_hole.contains(id) {
+                let problem = "large packets from the leader do not reach it: check the path MTU";
+                member.problem = Some(problem.to_owned());
+            }
             if low_disks.contains(id) {
                 member.problem.get_or_insert_with(|| "its disk is nearly full".to_owned());
             }
-            if member.sync_time > Some(self.timers.request_timeout()) {
-                let problem = "a log sync takes longer than the timeout of a write";
+            // A write waits for the sync in progress, and then for its own.
+            if member.sync_time > Some(self.timers.request_timeout() / 2) {
+                let problem = "its log syncs are so slow that writes time out";
                 member.problem.get_or_insert_with(|| problem.to_owned());
             }
         }

@@ -139,13 +139,14 @@ impl Membership {
     /// Fetches a peer's status and records it on the link.
     async fn status(&self, link: &Link, timeout: Duration) -> Result<proto::StatusReply, Status> {
         let mut client = link.control.clone();
-        let reply = link.measure(timeout, client.status(proto::StatusRequest {})).await?;
+        let reply = link.measure(timeout, client.status(proto::StatusRequest::default())).await?;
 
         let mut observed = lock(&link.observed);
         observed.record_sync_time(reply.sync_micros);
         observed.term = reply.term;
         observed.is_disk_low = reply.disk_low;
         observed.unreachable.clone_from(&reply.unreachable);
+        observed.behind_black_hole.clone_from(&reply.behind_black_hole);
         if reply.unreachable.contains(&self.node) {
             observed.cannot_connect_since.get_or_insert_with(Instant::now);
         } else {

@@ -18,6 +18,7 @@ pub(crate) mod log_writer;
 pub(crate) mod membership;
 pub(crate) mod network;
 pub(crate) mod node;
+mod path_mtu;
 mod pipeline;
 pub(crate) mod read_index;
 mod reconfig;

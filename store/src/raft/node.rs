@@ -209,7 +209,8 @@ impl RaftNode {
     /// the node could no longer lead or notice that its leader has failed.
     pub(crate) async fn run_timers(node: Arc<OnceLock<Self>>, stop: CancellationToken) {
         let Some(node) = node.get() else { return };
-        let timers = future::join3(node.run_heartbeats(), node.elections.run(), node.run_probes());
+        let probes = future::join(node.run_probes(), node.run_mtu_probes());
+        let timers = future::join3(node.run_heartbeats(), node.elections.run(), probes);
         let timers = std::panic::AssertUnwindSafe(timers).catch_unwind();
         if stop.run_until_cancelled(timers).await.is_some() {
             node.fatal.raise("Raft's timers have stopped; restart this node");
@@ -338,6 +339,7 @@ impl RaftNode {
     pub(crate) fn status(&self) -> proto::StatusReply {
         let health = self.health().map(Into::into);
         let unreachable = self.membership.unreachable_peers().into_keys().collect();
+        let behind_black_hole = self.peers_behind_black_hole().into_iter().collect();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let applied = self.applied.borrow();
@@ -374,6 +376,7 @@ impl RaftNode {
             sync_micros: micros(self.log_counters.sync_time()),
             unreachable,
             health,
+            behind_black_hole,
         }
     }
 }

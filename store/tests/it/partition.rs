@@ -290,6 +290,24 @@ async fn health_shows_broken_links_that_do_not_stop_writes() {
     assert!(health.members.values().all(|member| member.problem.is_none()), "{health:?}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn health_shows_follower_whose_large_packets_are_dropped() {
+    let cluster = Cluster::new().await;
+    let leader = cluster.leader().await;
+    let follower = leader % 3 + 1;
+    let other = follower % 3 + 1;
+    let store = &cluster.stores[&leader];
+    wait_for_tolerance(store, 1).await;
+
+    cluster.partitioned.send_replace(Partition::LargePackets(follower));
+    let health = wait_for_tolerance(store, 0).await;
+    assert!(health.members[&follower].unreachable_peers.contains(&other), "{health:?}");
+    cluster.stores[&follower].write(&put_numbered(1)).await.expect("a small write gets through");
+
+    cluster.partitioned.send_replace(Partition::None);
+    wait_for_tolerance(store, 1).await;
+}
+
 /// The number of in-flight writes during a fault. They do not fit in one message.
 const CONCURRENT_WRITES: u64 = 300;
 

@@ -4,6 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream::FuturesUnordered;
+use futures::{StreamExt as _, future};
 use higuma_model::Backoff;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
@@ -93,6 +95,23 @@ impl Dialer {
             Disconnect::Failed(reason)
         })
     }
+}
+
+/// Returns whether any global node accepts a connection within 3 s. The arguments are those of
+/// [`Client`](super::Client).
+pub async fn can_connect(globals: &[String], tls: Option<Arc<ClientConfig>>) -> bool {
+    let Ok(dialer) = Dialer::new(globals, tls) else {
+        return false;
+    };
+
+    let attempts = FuturesUnordered::new();
+    for index in 0..dialer.len() {
+        let dialer = Dialer { index, ..dialer.clone() };
+        attempts.push(async move { dialer.connect().await });
+    }
+
+    let any_connected = attempts.any(|attempt| future::ready(attempt.is_ok()));
+    tokio::time::timeout(CONNECT_TIMEOUT, any_connected).await.unwrap_or(false)
 }
 
 #[cfg(feature = "simulation")]

@@ -101,6 +101,9 @@ impl ToZoneStream {
         let (needs_read_index, zones) = (self.sender.needs_read_index(), self.global.zones.clone());
         tokio::select! {
             () = self.global.stop.cancelled() => return Err(shutting_down()),
+            () = zones.quorum_lost() => {
+                return Err(Status::unavailable("this node has lost contact with a quorum"));
+            }
             request = self.requests.message() => match request? {
                 Some(request) => {
                     self.sender.receive(&request)?;

@@ -45,6 +45,7 @@ async fn zone(dir: &std::path::Path) -> Zone {
         quota: higuma_model::DEFAULT_QUOTA_BYTES,
         start: StartLatch::new(&Role::Standalone("east".into()), &store.snapshot()),
         api: Default::default(),
+        global: Default::default(),
         mirroring: higuma_migrate::Mirroring::new(
             store.clone(),
             Role::Zone("east".into()),

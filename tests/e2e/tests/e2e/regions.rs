@@ -205,7 +205,7 @@ async fn hung_disk_in_idle_cluster_fails_check_and_prevents_removal() -> Result<
     lab.cli("check").ok().await?;
 
     let strace = hang_disk(&lab, "global-2").await?;
-    lab.cli_at("global-1", "check").exits(1).await?.assert_stdout("it has not synced log entry");
+    lab.cli_at("global-1", "check").exits(1).await?.assert_stdout("✗ node 2: round trip");
     drop(strace);
     eventually("the disk recovers", || lab.cli("check").ok()).await?;
 
@@ -219,21 +219,93 @@ async fn hung_disk_in_idle_cluster_fails_check_and_prevents_removal() -> Result<
     lab.finish()
 }
 
-/// Sends a request with a user token, and returns the status.
+#[tokio::test]
+async fn zone_replaces_leader_that_cannot_reach_global() -> Result<()> {
+    require!(Namespaces);
+    let topology = Topology::new().globals(1).zone("east", 3).manifests(&[&mesh("default")]);
+    let lab = Lab::namespaces(topology).await?;
+    let first_leader = lab.leader("east").await?;
+
+    lab.partition(&first_leader, "global")?;
+    apply(&lab, &mesh("later"), "").ok().await?;
+    eventually("the zone syncs", || lab.cli_at("east", "get meshes").prints("later")).await?;
+    assert_ne!(lab.leader("east").await?, first_leader);
+
+    // Now no replica is a better leader, and a follower reports the leader's problem.
+    lab.partition("east", "global")?;
+    let check = || async {
+        let output = lab.cli_at(&first_leader, "check").exits(1).await?;
+        let is_reported = output.stdout.contains("cannot sync with the global control plane");
+        ensure!(is_reported, "{}", output.stdout);
+        Ok(())
+    };
+    eventually("a follower's check fails", check).await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn zone_leaves_global_node_that_is_cut_off_from_the_others() -> Result<()> {
+    require!(Namespaces);
+    let topology = Topology::new().globals(3).zone("east", 1).manifests(&[&mesh("default")]);
+    let lab = Lab::namespaces(topology).await?;
+    let zone_has = async |name| {
+        let get_meshes = || lab.cli_at("east", "get meshes").prints(name);
+        eventually(&format!("the zone has mesh {name}"), get_meshes).await
+    };
+
+    // This leaves the zone connected to node 1.
+    lab.partition("east", "global-2,global-3")?;
+    put(&lab, "global-2", "/meshes/first", &json!({"type": "Mesh", "name": "first"})).await?;
+    zone_has("first").await?;
+    lab.heal()?;
+
+    lab.cli("cluster transfer-leader --to 2").ok().await?;
+    lab.partition("global-1", "global-2,global-3")?;
+    put(&lab, "global-2", "/meshes/second", &json!({"type": "Mesh", "name": "second"})).await?;
+    zone_has("second").await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn check_at_global_fails_while_zone_cannot_store_changes() -> Result<()> {
+    require!(Namespaces, Binary("strace"));
+    let topology = Topology::new().globals(1).zone("east", 3).manifests(&[&mesh("default")]);
+    let lab = Lab::loopback(topology).await?;
+    lab.cli_at("east", "cluster transfer-leader --to 1").ok().await?;
+    eventually("the zone is in sync", || lab.cli("check").ok()).await?;
+
+    let second = hang_disk(&lab, "remote-east-2").await?;
+    let third = hang_disk(&lab, "remote-east-3").await?;
+    let output = lab.cli("check").exits(1).await?;
+    output.assert_stdout("a test write in zone east failed");
+    output.assert_stdout("replica 2 of zone east: ");
+
+    drop(second);
+    drop(third);
+    eventually("the zone recovers", || lab.cli("check").ok()).await?;
+    lab.finish()
+}
+
+/// Sends a request with a user token and any idempotency key, and returns the status.
 async fn status_with_token(
     lab: &Lab,
     node: &str,
     token: &str,
     call: &str,
+    idempotency_key: Option<&str>,
     body: Value,
 ) -> Result<u16> {
     let (method, path) = call.split_once(' ').context("no method")?;
-    let request = hyper::Request::builder()
+    let mut request = hyper::Request::builder()
         .method(method)
         .uri(path)
         .header("authorization", format!("Bearer {token}"))
-        .header("content-type", "application/json")
-        .body(body.to_string())?;
+        .header("content-type", "application/json");
+    if let Some(key) = idempotency_key {
+        request = request.header("idempotency-key", key);
+    }
+
+    let request = request.body(body.to_string())?;
     Ok(lab.rest(node)?.http().await?.send(request).await?.status)
 }
 
@@ -250,8 +322,14 @@ async fn lagging_follower_knows_new_and_revoked_tokens() -> Result<()> {
     let user = json!({"name": "ann", "groups": ["mesh-system:admin"], "validFor": "1h"});
     let token =
         lab.rest("global-1")?.request("POST", "/tokens/user", Some(&user)).await?.ok()?.body;
-    let call = |call, body| status_with_token(&lab, "global-3", &token, call, body);
+    let call = |call, body| status_with_token(&lab, "global-3", &token, call, None, body);
     assert_eq!(call("GET /meshes", Value::Null).await?, 200);
+
+    let put_once = || {
+        let body = json!({"type": "Mesh", "name": "once"});
+        status_with_token(&lab, "global-3", &token, "PUT /meshes/once", Some("first"), body)
+    };
+    assert_eq!(put_once().await?, 201);
 
     lab.write("ann.token", &token)?;
     lab.cli_at("global-1", "token revoke --file ann.token").ok().await?;
@@ -260,10 +338,11 @@ async fn lagging_follower_knows_new_and_revoked_tokens() -> Result<()> {
         call("GET /meshes", Value::Null),
         call("PUT /meshes/new", new_mesh.clone()),
         call("POST /_transactions", json!({"operations": [{"put": new_mesh}]})),
+        put_once(),
         call("POST /tokens/user", user),
         call("POST /_cluster/leader", json!({"to": 2})),
     ]);
-    assert_eq!(statuses.await?, [401; 5]);
+    assert_eq!(statuses.await?, [401; 6]);
     lab.finish()
 }
 
