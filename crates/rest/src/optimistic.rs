@@ -54,8 +54,13 @@ impl Attempt {
         describe: impl FnOnce(WriteError) -> ApiError,
     ) -> Self {
         match error {
-            // A request ID is derived from the snapshot, so an old snapshot can yield an expired one.
-            WriteError::Rejected(ApplyRejection::Stale { .. } | ApplyRejection::Expired) => {
+            // Admission found the preconditions to hold, so a failed one also shows a change. A request
+            // ID is derived from the snapshot, so an old snapshot can yield an expired one.
+            WriteError::Rejected(
+                ApplyRejection::Stale { .. }
+                | ApplyRejection::Precondition { .. }
+                | ApplyRejection::Expired,
+            ) => {
                 tracing::debug!(%error, "state changed after admission");
                 Self::Conflict(describe(error))
             }

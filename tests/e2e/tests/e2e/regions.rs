@@ -205,7 +205,11 @@ async fn hung_disk_in_idle_cluster_fails_check_and_prevents_removal() -> Result<
     lab.cli("check").ok().await?;
 
     let strace = hang_disk(&lab, "global-2").await?;
-    lab.cli_at("global-1", "check").exits(1).await?.assert_stdout("✗ node 2: round trip");
+    let check = lab.cli_at("global-1", "check").exits(1).await?.stdout;
+    let failure = check.lines().find(|line| line.contains("✗ node 2: ")).unwrap_or_default();
+    // The member's own report and the leader's deadline race.
+    let reasons = ["its log syncs are so slow", "it has not synced log entry"];
+    assert!(reasons.iter().any(|reason| failure.contains(reason)), "{check}");
     drop(strace);
     eventually("the disk recovers", || lab.cli("check").ok()).await?;
 
@@ -343,6 +347,30 @@ async fn lagging_follower_knows_new_and_revoked_tokens() -> Result<()> {
         call("POST /_cluster/leader", json!({"to": 2})),
     ]);
     assert_eq!(statuses.await?, [401; 6]);
+    lab.finish()
+}
+
+#[tokio::test]
+async fn lagging_follower_rejects_conditional_write_to_deleted_mesh_as_not_found() -> Result<()> {
+    require!(Namespaces);
+    let lab = Lab::namespaces(Topology::new().globals(3).manifests(&[&mesh("gone")])).await?;
+    lab.cli("cluster transfer-leader --to 1").ok().await?;
+
+    let path = "/meshes/gone/secrets/key";
+    let secret = |data| json!({"type": "Secret", "mesh": "gone", "name": "key", "data": data});
+    let created = lab.rest("global-3")?.request("PUT", path, Some(&secret("YQ=="))).await?.ok()?;
+    let etag = created.headers.get("etag").context("no ETag")?;
+
+    let lag = Link { delay: Duration::from_millis(500), ..Link::default() };
+    lab.set_one_way_links("global-1", "global-3", lag)?;
+    lab.rest("global-1")?.request("DELETE", "/meshes/gone", None).await?.ok()?;
+
+    let update = hyper::Request::put(path)
+        .header("if-match", etag)
+        .header("content-type", "application/json")
+        .body(secret("Yg==").to_string())?;
+    let response = lab.rest("global-3")?.http().await?.send(update).await?;
+    assert_eq!(response.status, 404, "{}", response.body);
     lab.finish()
 }
 
