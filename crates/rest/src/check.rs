@@ -228,10 +228,7 @@ async fn zone_health(api: &Api, state: &Snapshot) -> BTreeMap<String, HealthRepl
 fn global_link(name: &str, health: HealthReply) -> Option<Finding> {
     let health = match health {
         Ok(health) => health,
-        Err(error) => {
-            let message = format!("the leader of zone {name} did not report its state: {error}");
-            return Some(finding(Status::Unknown, message, "run `higuma check` at the leader"));
-        }
+        Err(error) => return Some(unknown_health(name, &error)),
     };
 
     if let Some(reason) = &health.fenced {
@@ -242,6 +239,16 @@ fn global_link(name: &str, health: HealthReply) -> Option<Finding> {
     Some(finding(Status::Fail, message, fix))
 }
 
+fn unknown_health(name: &str, error: &QueryError) -> Finding {
+    let error = shorten(&error.to_string());
+    let message = format!("the leader of zone {name} did not report its health: {error}");
+    finding(Status::Unknown, message, "run `higuma check` at the zone's leader")
+}
+
+fn shorten(text: &str) -> String {
+    text.chars().take(MAX_PROBLEM_CHARS).collect()
+}
+
 fn fenced(name: &str, reason: &str) -> Finding {
     let message = format!("zone {name} is fenced: {reason}");
     finding(Status::Fail, message, "review and run `higuma zone adopt`")
@@ -249,7 +256,6 @@ fn fenced(name: &str, reason: &str) -> Finding {
 
 /// Reports a zone's failed replicas. Without its health, only the silent ones are known.
 fn replicas(name: &str, progress: &ZoneProgress, health: Option<&ZoneHealth>) -> Vec<Finding> {
-    let shorten = |text: &str| text.chars().take(MAX_PROBLEM_CHARS).collect::<String>();
     let fix = "run `higuma check` in the zone";
 
     let mut findings = Vec::new();
@@ -304,7 +310,15 @@ fn zones(
             findings.push(finding(Status::Fail, format!("zone {name}: {rejected}"), ""));
         }
 
-        let health = health.get(name).and_then(|reply| reply.as_ref().ok());
+        let health = match health.get(name) {
+            Some(Ok(health)) => Some(health),
+            // An older release lacks the query, and the check of the versions reports that release.
+            Some(Err(QueryError::Unsupported)) | None => None,
+            Some(Err(error)) => {
+                findings.push(unknown_health(name, error));
+                None
+            }
+        };
         findings.extend(replicas(name, zone, health));
     }
     findings
