@@ -17,7 +17,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::streams::{OpenStreams, Stream, connection};
 use super::{ZoneRegistry, now, request_id, unchanged_check};
-
 use crate::pacing;
 
 /// Number of subscriptions retained per insight, as in Kuma.
