@@ -14,6 +14,7 @@ pub mod flags;
 pub mod http;
 pub mod listen;
 mod log_limiter;
+mod log_sink;
 pub mod logging;
 pub mod mutant;
 pub mod pki;

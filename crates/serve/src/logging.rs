@@ -5,8 +5,11 @@
 
 use std::io::{IsTerminal as _, stderr};
 use std::str::FromStr;
+use std::sync::Arc;
 
 use tracing_subscriber::EnvFilter;
+
+use crate::log_sink::LogSink;
 
 /// The environment variable that holds the filter.
 pub const FILTER_ENV: &str = "HIGUMA_LOG";
@@ -54,16 +57,19 @@ pub enum LoggingError {
     Filter { filter: String, reason: String },
     #[error("logging is already initialized")]
     AlreadyInitialized,
+    #[error("failed to start the logging thread: {0}")]
+    Thread(#[from] std::io::Error),
 }
 
 /// Installs the global subscriber. Call it once at the start of `main`. `default_filter` applies
 /// if [`FILTER_ENV`] is unset.
 ///
 /// # Errors
-/// Fails if the filter is invalid or logging is already initialized.
+/// Fails if the filter is invalid, logging is already initialized or its thread cannot start.
 pub fn init(format: Format, default_filter: &str) -> Result<(), LoggingError> {
     let text = std::env::var(FILTER_ENV).unwrap_or_else(|_| default_filter.to_owned());
-    let subscriber = tracing_subscriber::fmt().with_env_filter(filter(&text)?).with_writer(stderr);
+    let sink = Arc::new(LogSink::spawn(stderr())?);
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter(&text)?).with_writer(sink);
     let json = match format {
         Format::Auto => !stderr().is_terminal(),
         Format::Text => false,

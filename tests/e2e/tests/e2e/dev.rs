@@ -1,11 +1,17 @@
 //! `higuma dev` and `higuma dp run --service`.
 
 use std::fs::{self, File, Permissions};
+use std::io::Write as _;
 use std::net::{Ipv4Addr, TcpListener};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::UnixStream;
+use std::process::Stdio;
 
 use higuma_e2e::*;
 use tokio::process::Child;
+
+use crate::support::ExecExt as _;
 
 /// A user with their own home directory, zone address and ports.
 struct User {
@@ -114,6 +120,22 @@ async fn proxies_share_host_and_survive_zone_restarts() -> Result<()> {
         let mesh = user.higuma("get mesh default").json().await?;
         assert_eq!(mesh["metrics"].is_object(), keeps_resources, "{mesh}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn control_plane_serves_while_nothing_reads_its_log() -> Result<()> {
+    // A full socket, as when journald hangs.
+    let (mut log, _reader) = UnixStream::pair()?;
+    log.set_nonblocking(true)?;
+    while log.write_all(b"\n").is_ok() {}
+    log.set_nonblocking(false)?;
+
+    let user = User::new()?;
+    let mut dev = user.dev("").env("HIGUMA_LOG", "info").into_command()?;
+    let _dev = dev.stdout(Stdio::null()).stderr(OwnedFd::from(log)).spawn()?;
+
+    eventually("the zone serves", || user.higuma("get meshes").prints("default")).await?;
     Ok(())
 }
 
