@@ -3,14 +3,10 @@
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 
-use super::node::RaftNode;
+use super::node::{ProposalResult, RaftNode};
 use super::types::NodeId;
-use crate::proto;
 use crate::proto::administer_request::Operation;
-
-/// Maximum replication lag, in entries, for promotion or transfer. A transfer target has about one
-/// election timeout to catch up.
-pub(crate) const MAX_LAG: u64 = 1000;
+use crate::{codec, proto};
 
 /// The outcome of an admin operation.
 #[derive(Debug)]
@@ -46,10 +42,16 @@ impl RaftNode {
         if to == Some(local) {
             return AdminOutcome::Done(local);
         }
-        let target = match self.pick_transfer_target(to).await {
-            Ok(target) => target,
+
+        let candidates = match self.transfer_candidates(to).await {
+            Ok(candidates) => candidates,
             Err(reason) => return AdminOutcome::Rejected(reason),
         };
+        let target = match self.first_to_sync(&candidates).await {
+            Ok(target) => target,
+            Err(outcome) => return outcome,
+        };
+
         tracing::info!(target, "transferring leadership");
         if let Err(error) = self.elections.transfer_leadership(target).await {
             return AdminOutcome::Unknown(error.to_string());
@@ -69,9 +71,9 @@ impl RaftNode {
         }
     }
 
-    /// Validates the requested target, or picks the most up-to-date voter, preferring those with
-    /// enough disk space.
-    async fn pick_transfer_target(&self, to: Option<NodeId>) -> Result<NodeId, String> {
+    /// Returns the requested target if it is eligible, or else the voters that respond, preferring
+    /// those with enough disk space.
+    async fn transfer_candidates(&self, to: Option<NodeId>) -> Result<Vec<NodeId>, String> {
         let members = self.membership.members();
         if let Some(to) = to {
             match members.get(&to) {
@@ -82,34 +84,73 @@ impl RaftNode {
                 Some(_) => {}
             }
         }
-        let last = self.raft.metrics().borrow_watched().last_log_index.unwrap_or_default();
-        let (mut best, mut ineligible) = (None, Vec::new());
+
+        let mut healthy = Vec::new();
+        let mut low_on_disk = Vec::new();
+        let mut reasons = Vec::new();
         for (id, status) in self.membership.peer_statuses().await {
-            if !members.get(&id).is_some_and(|member| member.is_voter) {
+            let is_voter = members.get(&id).is_some_and(|member| member.is_voter);
+            if !is_voter || to.is_some_and(|to| to != id) {
                 continue;
             }
             match status {
+                Ok(status) if status.disk_low => {
+                    low_on_disk.push(id);
+                    reasons
+                        .push(format!("the disk of node {id} is nearly full: free up space first"));
+                }
+                Ok(_) => healthy.push(id),
                 Err(status) => {
-                    ineligible
-                        .push((id, format!("node {id} is unreachable ({})", status.message())));
-                }
-                Ok(status) => {
-                    best = best.max(Some((!status.disk_low, status.last_index, id)));
-                    ineligible.extend(ineligible_reason(&status, last).map(|reason| (id, reason)));
+                    reasons.push(format!("node {id} is unreachable ({})", status.message()));
                 }
             }
         }
-        match (to, best) {
-            (Some(to), _) => match ineligible.into_iter().find(|(id, _)| *id == to) {
-                None => Ok(to),
-                Some((_, reason)) => Err(reason),
-            },
-            (None, Some((_, _, target))) => Ok(target),
-            (None, None) if ineligible.is_empty() => Err("there is no other voter".to_owned()),
-            (None, None) => {
-                Err(ineligible.into_iter().map(|(_, reason)| reason).collect::<Vec<_>>().join("; "))
-            }
+
+        if !healthy.is_empty() {
+            return Ok(healthy);
         }
+        if to.is_none() && !low_on_disk.is_empty() {
+            return Ok(low_on_disk);
+        }
+        if reasons.is_empty() {
+            return Err("there is no other voter".to_owned());
+        }
+        Err(reasons.join("; "))
+    }
+
+    /// Returns the first candidate to sync a new entry. Writes stop during a transfer, so it must
+    /// not wait for a node that is far behind or whose disk hangs.
+    async fn first_to_sync(&self, candidates: &[NodeId]) -> Result<NodeId, AdminOutcome> {
+        let timeout = self.timers.leader_timeout();
+        let command = codec::encode_compact(0).expect("invariant: a number can be encoded");
+        let mut metrics = self.raft.metrics();
+
+        let wait = async {
+            // A busy leader rejects the entry, but then its latest one is recent too.
+            let index = match self.propose(command, timeout).await {
+                ProposalResult::Applied { index, .. } => Some(index),
+                _ => metrics.borrow_watched().last_log_index,
+            };
+            loop {
+                let leader = self.leader();
+                if leader != Some(self.node()) {
+                    return Err(AdminOutcome::NotLeader(leader));
+                }
+                if let Some(id) = candidates.iter().find(|id| self.synced_index(**id) >= index) {
+                    return Ok(*id);
+                }
+                metrics.changed().await.map_err(|_| AdminOutcome::NotLeader(None))?;
+            }
+        };
+
+        let Ok(result) = tokio::time::timeout(timeout, wait).await else {
+            let mut reasons = Vec::new();
+            for id in candidates {
+                reasons.push(format!("node {id} did not sync a test write"));
+            }
+            return Err(AdminOutcome::Unavailable(reasons.join("; ")));
+        };
+        result
     }
 
     /// Waits until another node is the leader. Returns `None` if Raft has stopped.
@@ -123,15 +164,6 @@ impl RaftNode {
             metrics.changed().await.ok()?;
         }
     }
-}
-
-/// Returns the reason a reachable node should not become leader, if any.
-fn ineligible_reason(status: &proto::StatusReply, last: u64) -> Option<String> {
-    let (id, lag) = (status.node, last.saturating_sub(status.last_index));
-    if status.disk_low {
-        return Some(format!("the disk of node {id} is nearly full: free up space first"));
-    }
-    (lag > MAX_LAG).then(|| format!("node {id} is {lag} entries behind: wait for it to catch up"))
 }
 
 pub(super) fn not_a_member<'a>(id: NodeId, members: impl Iterator<Item = &'a NodeId>) -> String {

@@ -91,6 +91,11 @@ impl Elections {
         events.first_campaign = None;
     }
 
+    /// Returns whether this node has campaigned since the last heartbeat.
+    pub(super) fn is_campaigning(&self) -> bool {
+        lock(&self.events).first_campaign.is_some()
+    }
+
     /// Campaigns whenever the leader is silent for an election timeout. Returns when Raft stops.
     pub(crate) async fn run(&self) {
         let mut timeout = self.random_timeout();

@@ -106,6 +106,12 @@ impl RaftNode {
         self.membership.can_lead(config.membership())
     }
 
+    /// Returns whether `leader` neither sends heartbeats nor responds. A node that wins no pre-vote
+    /// keeps its last leader, however long that lasts.
+    pub(crate) fn has_lost(&self, leader: NodeId) -> bool {
+        self.elections.is_campaigning() && self.membership.unreachable_peers().contains_key(&leader)
+    }
+
     /// Returns the health of the cluster, or `None` if this node is not the leader.
     pub(crate) fn health(&self) -> Option<ClusterHealth> {
         if self.leader() != Some(self.node()) {

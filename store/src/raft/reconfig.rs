@@ -18,7 +18,7 @@ use openraft::raft::Precondition;
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
-use super::admin::{AdminOutcome, MAX_LAG, not_a_member};
+use super::admin::{AdminOutcome, not_a_member};
 use super::node::{ProposalResult, Raft, RaftNode};
 use super::read_index::ReadIndexError;
 use super::types::{LogId, MembershipConfig, NodeId, Peer, Types};
@@ -27,6 +27,9 @@ use crate::options::Mutant;
 use crate::proto;
 use crate::proto::administer_request::{Learner, Promotion};
 use crate::upgrade::SupportedVersions;
+
+/// Maximum replication lag, in entries, at which a learner can be promoted.
+const MAX_LAG: u64 = 1000;
 
 /// Maximum cluster size, including learners. The leader replicates every entry to each member, and
 /// more than seven voters only slow down writes.

@@ -24,6 +24,11 @@ impl Store {
 
     /// Forwards a proposal to the leader, without retrying.
     async fn forward(&self, leader: NodeId, command: Bytes, timeout: Duration) -> ProposalResult {
+        // The caller waits as it would for an election, and can report that nothing was changed.
+        if self.raft_node().has_lost(leader) {
+            return ProposalResult::NotLeader(None);
+        }
+
         match self.raft_node().forwarder.propose(command.clone(), timeout).await {
             ForwardResult::Completed(result) => result,
             ForwardResult::UnaryOnly => self.forward_unary(leader, command, timeout).await,

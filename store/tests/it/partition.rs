@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::{Operation, Transaction};
-use higuma_store::{ClusterHealth, Consistency, Store};
+use higuma_store::{ClusterHealth, Consistency, Store, WriteError};
 use higuma_testkit::poll_until;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -182,6 +182,21 @@ async fn partitioned_leader_confirms_no_read() {
     store.read(Consistency::Linearizable).await.expect_err("no member has confirmed the leader");
     store.probe_write().await.expect_err("no write can commit");
     assert_eq!(store.cluster().await.health.failure_tolerance, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partitioned_follower_reports_that_nothing_was_written() {
+    let cluster = Cluster::new().await;
+    let follower = cluster.leader().await % 3 + 1;
+    let store = &cluster.stores[&follower];
+    store.write(&put_numbered(1)).await.expect("a follower forwards to the leader");
+
+    // The first write is sent before the follower can know, and its outcome stays unknown.
+    cluster.partitioned.send_replace(Partition::Node(follower));
+    store.write(&put_numbered(2)).await.expect_err("the leader is unreachable");
+
+    let error = store.write(&put_numbered(3)).await.expect_err("the leader is unreachable");
+    assert!(matches!(error, WriteError::NoLeader(_)), "{error}");
 }
 
 /// The one follower that still hears from the leader is needed to elect another.

@@ -224,6 +224,26 @@ async fn hung_disk_in_idle_cluster_fails_check_and_prevents_removal() -> Result<
 }
 
 #[tokio::test]
+async fn leadership_is_not_transferred_to_hung_disk() -> Result<()> {
+    require!(Namespaces, Binary("strace"));
+    let lab = Lab::loopback(Topology::new().globals(3).manifests(&[&mesh("default")])).await?;
+    lab.cli("cluster transfer-leader --to 1").ok().await?;
+    lab.cli("check").ok().await?;
+    let leader = lab.rest("global-1")?;
+
+    let strace = hang_disk(&lab, "global-3").await?;
+    let response = leader.request("POST", "/_cluster/leader", Some(&json!({"to": 3}))).await?;
+    assert_eq!(response.status, 503, "{}", response.body);
+    assert_contains(&response.body, "node 3 did not sync a test write");
+
+    let transfer = lab.cli_at("global-1", "cluster transfer-leader");
+    transfer.prints("from node 1 to node 2").await?;
+
+    drop(strace);
+    lab.finish()
+}
+
+#[tokio::test]
 async fn zone_replaces_leader_that_cannot_reach_global() -> Result<()> {
     require!(Namespaces);
     let topology = Topology::new().globals(1).zone("east", 3).manifests(&[&mesh("default")]);
