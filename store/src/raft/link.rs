@@ -142,7 +142,7 @@ pub(super) struct Observations {
     pub(super) behind_black_hole: Vec<NodeId>,
     /// Consecutive large probes that failed while the peer answered small ones.
     pub(super) failed_mtu_probes: u32,
-    /// Since when the peer has reported that it cannot reach this node.
+    /// Since when the peer has reported that its requests, or its large ones, do not reach this node.
     pub(super) cannot_connect_since: Option<Instant>,
     /// The peer's term in its latest status.
     pub(super) term: u64,

@@ -147,7 +147,8 @@ impl Membership {
         observed.is_disk_low = reply.disk_low;
         observed.unreachable.clone_from(&reply.unreachable);
         observed.behind_black_hole.clone_from(&reply.behind_black_hole);
-        if reply.unreachable.contains(&self.node) {
+        // If large packets do not reach other members either, another leader would be no better.
+        if reply.unreachable.contains(&self.node) || reply.behind_black_hole == [self.node] {
             observed.cannot_connect_since.get_or_insert_with(Instant::now);
         } else {
             observed.cannot_connect_since = None;

@@ -1,7 +1,8 @@
 //! Detects path MTU black holes: links that drop large packets, so that heartbeats get through but
 //! entries do not.
 //!
-//! The result only affects the reported health. Such a link still carries small writes.
+//! Such a link still carries small writes, so it is only reported, unless a majority can send large
+//! packets to every member except the leader.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -39,6 +39,8 @@ enum Partition {
     Inbound(u64),
     /// Stalls this node's connections once they carry a large packet, as a path MTU black hole would.
     LargePackets(u64),
+    /// Like `LargePackets`, for the connections that other nodes open to this one.
+    InboundLargePackets(u64),
 }
 
 impl Partition {
@@ -51,6 +53,7 @@ impl Partition {
             Self::Except { node, peer } => nodes.contains(&node) && !nodes.contains(&peer),
             Self::Inbound(id) => nodes[1] == id,
             Self::LargePackets(id) => nodes[0] == id && bytes > 1400,
+            Self::InboundLargePackets(id) => nodes[1] == id && bytes > 1400,
         }
     }
 }
@@ -228,6 +231,22 @@ async fn leader_whose_entries_are_blocked_is_replaced() {
 
     let new_leader = cluster.leader().await;
     cluster.stores[&new_leader].write(&put_numbered(2)).await.expect("two members form a quorum");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_that_receives_no_large_packets_is_replaced() {
+    let mut cluster = Cluster::new().await;
+    let leader = cluster.leader().await;
+    let _old_leader = cluster.stores.remove(&leader);
+
+    cluster.partitioned.send_replace(Partition::InboundLargePackets(leader));
+
+    cluster.leader().await;
+    let large = format!(r#"{{"padding":"{}"}}"#, "x".repeat(10_000));
+    for (number, store) in &cluster.stores {
+        let write = put(*number, &format!("m{number}"), &large);
+        store.write(&write).await.expect("a forwarded write reaches the new leader");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
