@@ -77,6 +77,7 @@ pub(crate) async fn serve(
     let server = HttpServer::new(listener, routes)
         .authenticated_by_transport()
         .max_streams(MAX_STREAMS)
+        .adaptive_window()
         .pings(KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT);
     let server = match tls {
         None => server,

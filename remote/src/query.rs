@@ -175,7 +175,7 @@ async fn answer_locally(zone: &Arc<Zone>, query: &Query) -> Reply {
         Query::Health => Ok(encode(&health(zone).await)),
         Query::ProbeGlobal => {
             let global = zone.global.get().ok_or(QueryError::Unsupported)?;
-            Ok(encode(&global.can_connect().await))
+            Ok(encode(&global.can_sync(&zone.name).await))
         }
         _ => evaluate(zone, query).await,
     }

@@ -57,7 +57,7 @@ messages! {
         ZoneToken(ZoneTokenRequest, String),
         /// The [`ZoneHealth`] as the zone's leader sees it.
         Health,
-        /// A `bool`: whether the replica that receives the query can connect to the global.
+        /// A `bool`: whether the replica that receives the query could sync from the global.
         ProbeGlobal,
     }
 

@@ -27,7 +27,7 @@ use crate::server::MAX_MESSAGE_BYTES;
 use crate::{Fence, Mutant, query};
 pub use adopt::{AdoptError, Adoption, PreviewError};
 use adopt::{AdoptRequest, Previewer};
-pub use dial::{AddressError, can_connect};
+pub use dial::{AddressError, can_sync};
 use dial::{Dialer, reconnect_backoff};
 
 /// Time a fenced zone stays connected before trying another node. A fence requires operator action,
@@ -37,9 +37,10 @@ const FENCED_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Interval at which a fenced zone checks whether the global's policies match its own.
 const PREVIEW_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Time allowed for a connection to make progress. A slower node is lagging or partitioned, so the
-/// client tries another. Any batch counts as progress, and 2 MiB takes far less time.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time allowed for a node to open the global-to-zone stream. A slower node is lagging or
+/// partitioned, so the client tries another. Batches have no deadline, because sending one again
+/// would not make a narrow link faster.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Configuration of the KDS client.
 pub struct Client {
@@ -64,7 +65,8 @@ pub struct Client {
 /// State of the zone's connection to the global, for readiness checks and display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClientState {
-    /// Not connected. The zone keeps serving from local data.
+    /// Not connected, or nothing has been synced since `last_error`. The zone keeps serving from
+    /// local data.
     Connecting { last_error: Option<String> },
     /// The zone accepted the global's history and is catching up.
     Syncing,
@@ -253,7 +255,7 @@ impl Session {
         if local.upstream().is_none() {
             owned::recover(&self.previewer.zone, store, &*self.inbox, channel.clone()).await?;
         }
-        let progress = CancellationToken::new();
+        let opened = CancellationToken::new();
         let (accepted, mut acceptance) = watch::channel(false);
         let Previewer { zone, pinned, snapshots } = &self.previewer;
         let down = down::run(
@@ -264,7 +266,7 @@ impl Session {
                 inbox: &*self.inbox,
                 state: &self.state,
                 accepted,
-                progress: &progress,
+                opened: &opened,
                 mutant: self.mutant,
             },
             &mut self.position,
@@ -294,18 +296,18 @@ impl Session {
         tokio::select! {
             result = down => result,
             result = up => result,
-            result = sync_deadline(&progress) => Err(result),
+            result = open_deadline(&opened) => Err(result),
             never = reports => Ok(never),
         }
     }
 }
 
-/// Completes only if the connection makes no progress within [`SYNC_TIMEOUT`].
-async fn sync_deadline(progress: &CancellationToken) -> Disconnect {
-    if tokio::time::timeout(SYNC_TIMEOUT, progress.cancelled()).await.is_ok() {
+/// Completes only if the stream is not `opened` within [`OPEN_TIMEOUT`].
+async fn open_deadline(opened: &CancellationToken) -> Disconnect {
+    if tokio::time::timeout(OPEN_TIMEOUT, opened.cancelled()).await.is_ok() {
         return futures::future::pending().await;
     }
-    let seconds = SYNC_TIMEOUT.as_secs();
+    let seconds = OPEN_TIMEOUT.as_secs();
     Disconnect::Failed(format!("sync timed out after {seconds} s"))
 }
 

@@ -36,7 +36,7 @@ mod testing;
 
 pub use adoption::{AdoptionPlan, ResourceRef};
 pub use client::{
-    AddressError, AdoptError, Adoption, Client, ClientState, PreviewError, can_connect, client,
+    AddressError, AdoptError, Adoption, Client, ClientState, PreviewError, can_sync, client,
 };
 pub use hello::{CERTIFICATE, CLIENT_ID, Certificate, Hello};
 pub use mutant::Mutant;

@@ -26,6 +26,8 @@ pub struct Link {
     pub loss_percent: u8,
     /// The bandwidth, or `None` for no limit. The link buffers 100 ms of packets and drops the rest.
     pub bits_per_second: Option<u64>,
+    /// The size in bytes above which packets are dropped without an ICMP error.
+    pub mtu: Option<usize>,
 }
 
 impl Link {

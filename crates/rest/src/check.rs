@@ -477,3 +477,16 @@ fn policies(state: &Snapshot) -> Vec<Finding> {
     }
     findings
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zone_without_health_report_is_unknown() {
+        let finding = global_link("east", Err(QueryError::Timeout)).expect("a finding");
+
+        assert_eq!(finding.status, Status::Unknown);
+        assert!(finding.message.contains("zone east did not report"), "{}", finding.message);
+    }
+}

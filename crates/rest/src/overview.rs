@@ -277,7 +277,7 @@ pub(crate) fn holder(snapshot: &Snapshot, zone: &str) -> Option<String> {
 }
 
 fn unreachable_node_reason(node: &str) -> String {
-    format!("zone is connected to global node {node}, which is unreachable from this node")
+    format!("zone is connected to global node {node}, but no report has arrived from there")
 }
 
 fn lag_reason(progress: &ZoneProgress) -> String {

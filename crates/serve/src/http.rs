@@ -104,6 +104,7 @@ struct Limits {
     ping_timeout: Duration,
     streams: u32,
     small_buffers: bool,
+    adaptive_window: bool,
     inline_streams: bool,
     transport_authenticates: bool,
 }
@@ -119,6 +120,7 @@ impl Default for Limits {
             ping_timeout: PING_TIMEOUT,
             streams: MAX_STREAMS,
             small_buffers: false,
+            adaptive_window: false,
             inline_streams: false,
             transport_authenticates: false,
         }
@@ -190,6 +192,14 @@ impl HttpServer {
     #[must_use]
     pub fn small_buffers(mut self) -> Self {
         self.limits.small_buffers = true;
+        self
+    }
+
+    /// Sizes the HTTP/2 windows to the bandwidth-delay product, so that a large request does not
+    /// queue up ahead of the client's pings on a narrow link.
+    #[must_use]
+    pub fn adaptive_window(mut self) -> Self {
+        self.limits.adaptive_window = true;
         self
     }
 

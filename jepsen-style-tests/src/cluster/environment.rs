@@ -49,7 +49,7 @@ fn delay_links(lab: &Lab, nodes: &[String], rng: &mut Rng) -> Result<()> {
             output::note(format!("{left} and {right} are {round_trip_ms} ms apart"));
 
             let delay = Duration::from_millis(round_trip_ms) / 2;
-            let link = Link { delay, jitter: delay / 10, loss_percent: 1, bits_per_second: None };
+            let link = Link { delay, jitter: delay / 10, loss_percent: 1, ..Link::default() };
             lab.set_links(left, right, link)?;
         }
     }

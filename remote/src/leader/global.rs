@@ -31,10 +31,10 @@ impl GlobalSync {
         self.sync_state.borrow().as_ref().map(|adoption| adoption.state())
     }
 
-    /// Returns whether this replica can connect to any global node.
-    pub(crate) async fn can_connect(&self) -> bool {
+    /// Returns whether this replica could sync `zone` from any global node.
+    pub(crate) async fn can_sync(&self, zone: &Arc<str>) -> bool {
         let tls = self.transport.as_ref().map(Transport::grpc_client);
-        higuma_kds::can_connect(&self.urls(), tls).await
+        higuma_kds::can_sync(zone, &self.urls(), tls).await
     }
 
     fn urls(&self) -> Vec<String> {

@@ -28,7 +28,7 @@ pub(super) async fn run(zone: &Zone) -> Infallible {
 
         let candidates = connected_peers(zone).await;
         // This probe comes last, so that the global's return does not look like a local fault.
-        if candidates.is_empty() || global.can_connect().await {
+        if candidates.is_empty() || global.can_sync(&zone.name).await {
             continue;
         }
 
@@ -42,7 +42,7 @@ pub(super) async fn run(zone: &Zone) -> Infallible {
     }
 }
 
-/// Returns the other replicas that can connect to the global control plane.
+/// Returns the other replicas that could sync from the global control plane.
 async fn connected_peers(zone: &Zone) -> Vec<NodeId> {
     let probe = Query::ProbeGlobal;
     let mut connected = Vec::new();

@@ -167,7 +167,7 @@ impl RaftNode {
             }
             // A write waits for the sync in progress, and then for its own.
             if member.sync_time > Some(self.timers.request_timeout() / 2) {
-                let problem = "its log syncs are so slow that writes time out";
+                let problem = "its log syncs are so slow that writes which need it time out";
                 member.problem.get_or_insert_with(|| problem.to_owned());
             }
         }

@@ -20,8 +20,8 @@ use crate::hello::{self, Hello};
 use crate::wire::Direction;
 use crate::{Action, Receiver};
 
-/// Maximum time between two messages of a preview.
-const PREVIEW_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time allowed to connect for a preview, and again to open its stream.
+const PREVIEW_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum duration of a preview from one node.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(30);
@@ -197,7 +197,7 @@ impl Previewer {
         retain_foreign: bool,
     ) -> Result<AdoptionPlan, String> {
         let channel =
-            with_idle_timeout(dialer.connect()).await?.map_err(|error| error.to_string())?;
+            with_open_timeout(dialer.connect()).await?.map_err(|error| error.to_string())?;
         let mut receiver = Receiver::for_preview(Direction::ToZone(self.zone.clone()), self.pinned);
         let (requests, queue) = mpsc::channel(QUEUE_CAPACITY);
         let closed = |_| "connection closed".to_owned();
@@ -210,13 +210,11 @@ impl Previewer {
         let describe = |status: tonic::Status| format!("{}: {}", status.code(), status.message());
         let mut service = super::sync_service(channel);
         let response =
-            with_idle_timeout(service.global_to_zone_sync(call)).await?.map_err(describe)?;
+            with_open_timeout(service.global_to_zone_sync(call)).await?.map_err(describe)?;
         hello::read_position(response.metadata()).map_err(describe)?;
         let mut responses = response.into_inner();
         let mut merged: Option<Batch> = None;
-        while let Some(response) =
-            with_idle_timeout(responses.message()).await?.map_err(describe)?
-        {
+        while let Some(response) = responses.message().await.map_err(describe)? {
             let local = self.snapshots.borrow().clone();
             let actions = receiver.receive(response, &local).map_err(|error| error.to_string())?;
             for action in actions {
@@ -251,7 +249,7 @@ impl Previewer {
     }
 }
 
-async fn with_idle_timeout<T>(response: impl Future<Output = T>) -> Result<T, String> {
-    let response = tokio::time::timeout(PREVIEW_IDLE_TIMEOUT, response).await;
-    response.map_err(|_| format!("no response within {} s", PREVIEW_IDLE_TIMEOUT.as_secs()))
+async fn with_open_timeout<T>(response: impl Future<Output = T>) -> Result<T, String> {
+    let response = tokio::time::timeout(PREVIEW_OPEN_TIMEOUT, response).await;
+    response.map_err(|_| format!("no response within {} s", PREVIEW_OPEN_TIMEOUT.as_secs()))
 }

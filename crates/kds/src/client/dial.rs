@@ -13,9 +13,13 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tonic::Code;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::Disconnect;
+use crate::hello::Hello;
+use crate::proto::higuma::kds::v1::Padding;
+use crate::proto::higuma::kds::v1::report_client::ReportClient;
 use crate::server::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 
 /// Time allowed to connect before trying the next node.
@@ -97,21 +101,34 @@ impl Dialer {
     }
 }
 
-/// Returns whether any global node accepts a connection within 3 s. The arguments are those of
+/// Returns whether any global node answers a probe within 3 s. That shows that the node has a quorum
+/// and admits `zone`, and that large packets pass in both directions. The arguments are those of
 /// [`Client`](super::Client).
-pub async fn can_connect(globals: &[String], tls: Option<Arc<ClientConfig>>) -> bool {
+pub async fn can_sync(zone: &Arc<str>, globals: &[String], tls: Option<Arc<ClientConfig>>) -> bool {
     let Ok(dialer) = Dialer::new(globals, tls) else {
         return false;
     };
 
-    let attempts = FuturesUnordered::new();
+    let probes = FuturesUnordered::new();
     for index in 0..dialer.len() {
-        let dialer = Dialer { index, ..dialer.clone() };
-        attempts.push(async move { dialer.connect().await });
+        probes.push(probe(zone, Dialer { index, ..dialer.clone() }));
     }
 
-    let any_connected = attempts.any(|attempt| future::ready(attempt.is_ok()));
-    tokio::time::timeout(CONNECT_TIMEOUT, any_connected).await.unwrap_or(false)
+    let any_succeeded = probes.any(|result| future::ready(result.is_ok()));
+    tokio::time::timeout(CONNECT_TIMEOUT, any_succeeded).await.unwrap_or(false)
+}
+
+async fn probe(zone: &Arc<str>, dialer: Dialer) -> Result<(), Disconnect> {
+    let mut client = ReportClient::new(dialer.connect().await?);
+    let mut call = tonic::Request::new(Padding::for_probe());
+    Hello::write(zone, None, None, call.metadata_mut());
+
+    match client.probe(call).await {
+        Ok(_) => Ok(()),
+        // An older release only shows that it is reachable.
+        Err(status) if status.code() == Code::Unimplemented => Ok(()),
+        Err(status) => Err(status.into()),
+    }
 }
 
 #[cfg(feature = "simulation")]
@@ -166,6 +183,8 @@ fn endpoint(address: &str, tls: bool) -> Result<Endpoint, String> {
     };
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)
+        // A fixed window lets a batch queue up ahead of the pings on a narrow link.
+        .http2_adaptive_window(true)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true))

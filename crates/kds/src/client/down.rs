@@ -35,8 +35,8 @@ pub(super) struct Zone<'a> {
     pub(super) state: &'a watch::Sender<ClientState>,
     /// Whether the zone has accepted the global's history.
     pub(super) accepted: watch::Sender<bool>,
-    /// Signaled when the connection makes progress or the zone is fenced.
-    pub(super) progress: &'a CancellationToken,
+    /// Signaled when the zone accepts the global's history or is fenced.
+    pub(super) opened: &'a CancellationToken,
     pub(super) mutant: Option<Mutant>,
 }
 
@@ -82,8 +82,15 @@ pub(super) async fn run(
                     // Kinds that this global does not send fall behind as the position advances.
                     known.retain(|kind| receiver.sender_kinds().contains(kind));
                     *synced_kinds = &known - &rejected;
-                    zone.state.send_if_modified(set_syncing);
+                    // An error stands until a batch or mark arrives, since this stream may fail too.
+                    if !matches!(
+                        *zone.state.borrow(),
+                        ClientState::Connecting { last_error: Some(_) }
+                    ) {
+                        zone.state.send_if_modified(set_syncing);
+                    }
                     zone.accepted.send_replace(true);
+                    zone.opened.cancel();
                 }
                 Action::Apply(batch) => {
                     rejected.extend(kinds_of(&batch.rejected));
@@ -171,7 +178,7 @@ impl Zone<'_> {
             *state = fenced;
             changed
         });
-        self.progress.cancel();
+        self.opened.cancel();
     }
 
     fn record_position(&self, current: Option<Position>, last: &mut Option<StreamPosition>) {
@@ -184,8 +191,9 @@ impl Zone<'_> {
         let version = receiver.position().map_or(0, |position| position.version);
         if receiver.is_caught_up() {
             self.state.send_replace(ClientState::Synced { version });
+        } else {
+            self.state.send_if_modified(set_syncing);
         }
-        self.progress.cancel();
     }
 }
 

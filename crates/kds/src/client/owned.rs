@@ -16,26 +16,17 @@ use crate::proto::higuma::kds::v1::owned_client::OwnedClient;
 use crate::server::MAX_MESSAGE_BYTES;
 use crate::wire::{self, Direction};
 
-/// Time allowed to fetch and store all resources from one node, sized for about 100 MB.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time allowed for each response, which holds about 1 MiB.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) async fn recover(
-    zone: &Arc<str>,
-    store: ClusterId,
-    inbox: &dyn ClientInbox,
-    channel: Channel,
-) -> Result<(), Disconnect> {
-    let result =
-        tokio::time::timeout(RECOVERY_TIMEOUT, fetch_and_store(zone, store, inbox, channel)).await;
-    result.unwrap_or_else(|_| {
-        let seconds = RECOVERY_TIMEOUT.as_secs();
-        Err(Disconnect::Failed(format!(
-            "recovery of zone-owned resources timed out after {seconds} s"
-        )))
+async fn with_timeout<T>(response: impl Future<Output = T>) -> Result<T, Disconnect> {
+    tokio::time::timeout(RESPONSE_TIMEOUT, response).await.map_err(|_| {
+        let seconds = RESPONSE_TIMEOUT.as_secs();
+        Disconnect::Failed(format!("recovery of zone-owned resources timed out after {seconds} s"))
     })
 }
 
-async fn fetch_and_store(
+pub(super) async fn recover(
     zone: &Arc<str>,
     store: ClusterId,
     inbox: &dyn ClientInbox,
@@ -46,14 +37,14 @@ async fn fetch_and_store(
         .max_decoding_message_size(MAX_MESSAGE_BYTES);
     let mut call = tonic::Request::new(OwnedRequest {});
     Hello::write(zone, Some(store), None, call.metadata_mut());
-    let response = match client.list(call).await {
+    let response = match with_timeout(client.list(call)).await? {
         // Older global nodes do not support replacing a zone's store.
         Err(status) if status.code() == Code::Unimplemented => return Ok(()),
         response => response?,
     };
     let (mut lists, mut recovered) = (response.into_inner(), 0);
     let direction = Direction::ToGlobal(zone.clone());
-    while let Some(list) = lists.message().await? {
+    while let Some(list) = with_timeout(lists.message()).await?? {
         let kind = list.type_url.parse::<Kind>().ok();
         let Some(kind) = kind.filter(|kind| direction.kinds().contains(kind)) else { continue };
         let mut owned = Vec::with_capacity(list.resources.len());

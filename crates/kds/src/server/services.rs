@@ -12,7 +12,7 @@ use crate::inbox::{Flow, ZoneReport, Zones};
 use crate::messages::{self, Response as List};
 use crate::proto::higuma::kds::v1::owned_server::Owned;
 use crate::proto::higuma::kds::v1::report_server::Report;
-use crate::proto::higuma::kds::v1::{OwnedRequest, ReportReceived};
+use crate::proto::higuma::kds::v1::{OwnedRequest, Padding, ReportReceived};
 use crate::wire::{self, Direction};
 
 /// Maximum interval between a zone's reports.
@@ -32,7 +32,16 @@ const MAX_NOTICE_BYTES: usize = 2 << 10;
 /// transaction and syncs it back as one batch.
 const MAX_OWNED_BYTES: usize = 1 << 20;
 
-/// Service that receives progress reports.
+/// Size of a probe and of its response, which is larger than a jumbo frame.
+const PROBE_BYTES: usize = 9_000;
+
+impl Padding {
+    pub(crate) fn for_probe() -> Self {
+        Self { data: vec![0; PROBE_BYTES] }
+    }
+}
+
+/// Service that receives progress reports and answers probes.
 pub(super) struct ReportService {
     pub(super) snapshots: watch::Receiver<Arc<Snapshot>>,
     pub(super) zones: Arc<dyn Zones>,
@@ -112,5 +121,16 @@ impl Report for ReportService {
         report.credentials.shrink_to_fit();
         self.zones.report(report);
         Ok(Response::new(ReportReceived { interval_ms: REPORT_INTERVAL_SECONDS * 1000 }))
+    }
+
+    async fn probe(&self, request: Request<Padding>) -> Result<Response<Padding>, Status> {
+        let hello = Hello::read(request.metadata())?;
+        let admission = self.zones.check_admitted(&hello, &self.snapshots.borrow());
+        admission.map_err(|error| Status::permission_denied(error.to_string()))?;
+
+        if self.zones.read_index().await.is_none() {
+            return Err(Status::unavailable("this node has no quorum"));
+        }
+        Ok(Response::new(Padding::for_probe()))
     }
 }

@@ -106,7 +106,8 @@ struct Packet {
 impl Wire {
     /// Returns the arrival time of a packet of `bytes` that is sent at `now`, or `None` if it is lost.
     fn transmit(&mut self, link: Link, bytes: usize, now: Instant) -> Option<Instant> {
-        if rand::random_range(0..100) < link.loss_percent {
+        let is_too_large = link.mtu.is_some_and(|mtu| bytes > mtu);
+        if is_too_large || rand::random_range(0..100) < link.loss_percent {
             return None;
         }
 

@@ -157,6 +157,7 @@ fn protocol(start: &[u8; 3], limits: &Limits, executor: Executor) -> Builder<Exe
         .timer(CoarseTimer)
         .keep_alive_interval(limits.ping_interval)
         .keep_alive_timeout(limits.ping_timeout)
+        .adaptive_window(limits.adaptive_window)
         .max_concurrent_streams(limits.streams);
     if limits.small_buffers {
         builder.http1().max_buf_size(SMALL_READ_BUFFER);

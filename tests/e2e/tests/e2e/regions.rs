@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use higuma_e2e::*;
+use rand::distr::{Alphanumeric, SampleString as _};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 
@@ -264,6 +265,66 @@ async fn zone_replaces_leader_that_cannot_reach_global() -> Result<()> {
         Ok(())
     };
     eventually("a follower's check fails", check).await?;
+    lab.finish()
+}
+
+/// Writes a policy at the global that compresses to about `kilobytes` kB.
+async fn write_large_policy(lab: &Lab, name: &str, kilobytes: usize) -> Result<()> {
+    let mut sources = Vec::new();
+    for _ in 0..kilobytes * 10 {
+        let service = Alphanumeric.sample_string(&mut rand::rng(), 130);
+        sources.push(json!({"match": {"kuma.io/service": service}}));
+    }
+
+    let policy = json!({
+        "type": "TrafficPermission",
+        "mesh": "default",
+        "name": name,
+        "sources": sources,
+        "destinations": [{"match": {"kuma.io/service": "*"}}],
+    });
+    put(lab, "global", &format!("/meshes/default/traffic-permissions/{name}"), &policy).await
+}
+
+async fn wait_for_policy_in_zone(lab: &Lab, name: &str) -> Result<()> {
+    let has_policy = || lab.cli_at("east", "get traffic-permissions").prints(name);
+    eventually(&format!("the zone has policy {name}"), has_policy).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn zone_catches_up_over_narrow_link() -> Result<()> {
+    require!(Namespaces);
+    let topology = Topology::new().globals(1).zone("east", 1).manifests(&[&mesh("default")]);
+    let lab = Lab::namespaces(topology).await?;
+
+    // These fill one batch, which takes about eight seconds to arrive.
+    lab.kill("east").await?;
+    for number in 0..8 {
+        write_large_policy(&lab, &format!("large-{number}"), 100).await?;
+    }
+    let link = Link { bits_per_second: Some(1_000_000), ..Link::with_round_trip(ROUND_TRIP) };
+    lab.set_links("east", "global", link)?;
+
+    let offset = lab.log("east")?.len();
+    lab.spawn("remote-east").await?;
+    wait_for_policy_in_zone(&lab, "large-7").await?;
+    assert_omits(&lab.log("east")?[offset..], "cannot reach the global");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn zone_replaces_leader_whose_link_drops_large_packets() -> Result<()> {
+    require!(Namespaces);
+    let topology = Topology::new().globals(1).zone("east", 3).manifests(&[&mesh("default")]);
+    let lab = Lab::namespaces(topology).await?;
+    let first_leader = lab.leader("east").await?;
+
+    lab.set_one_way_links("global", &first_leader, Link { mtu: Some(1400), ..Link::default() })?;
+    write_large_policy(&lab, "large", 20).await?;
+
+    wait_for_policy_in_zone(&lab, "large").await?;
+    assert_ne!(lab.leader("east").await?, first_leader);
     lab.finish()
 }
 
