@@ -35,8 +35,9 @@ pub struct RunArgs {
     pub data_dir: PathBuf,
     /// KDS addresses of all global nodes.
     ///
-    /// The port defaults to 5685. Without this flag the zone is standalone: meshes and policies are
-    /// written through its own REST API, and there are no other zones.
+    /// The port defaults to 5685, and a name may resolve to several nodes. Without this flag the zone
+    /// is standalone: meshes and policies are written through its own REST API, and there are no
+    /// other zones.
     #[arg(long, env = "HIGUMA_GLOBAL", value_name = "HOST[:PORT],…", value_delimiter = ',', value_parser = kds_address)]
     pub global: Vec<String>,
     #[command(flatten)]

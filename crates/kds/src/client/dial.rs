@@ -1,6 +1,7 @@
 //! Node selection, connection setup and reconnect backoff.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use higuma_model::Backoff;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::Code;
@@ -46,6 +47,8 @@ pub(super) struct Dialer {
     endpoints: Vec<Endpoint>,
     tls: Option<Arc<ClientConfig>>,
     index: usize,
+    /// Counts the passes over `endpoints`. It selects one of the addresses of a host name.
+    round: usize,
 }
 
 impl Dialer {
@@ -66,7 +69,8 @@ impl Dialer {
         }
         // Start at a random node to spread zones across the cluster.
         let index = random() as usize % endpoints.len();
-        Ok(Self { endpoints, tls, index })
+        let round = usize::from(random() as u16);
+        Ok(Self { endpoints, tls, index, round })
     }
 
     pub(super) fn len(&self) -> usize {
@@ -76,6 +80,10 @@ impl Dialer {
     /// Advances to the next node and returns its address.
     pub(super) fn next(&mut self) -> String {
         self.index = (self.index + 1) % self.endpoints.len();
+        if self.index == 0 {
+            self.round += 1;
+        }
+
         let uri = self.endpoints[self.index].uri().to_string();
         if self.tls.is_some() { uri.replacen("http:", "https:", 1) } else { uri }
     }
@@ -85,7 +93,9 @@ impl Dialer {
         let connected = match self.tls.clone() {
             None => plain(endpoint).await,
             Some(config) => {
-                let connector = tower::service_fn(move |uri| connect_tls(config.clone(), uri));
+                let round = self.round;
+                let connector =
+                    tower::service_fn(move |uri| connect_tls(config.clone(), uri, round));
                 endpoint.connect_with_connector(connector).await
             }
         };
@@ -109,13 +119,27 @@ pub async fn can_sync(zone: &Arc<str>, globals: &[String], tls: Option<Arc<Clien
         return false;
     };
 
-    let probes = FuturesUnordered::new();
-    for index in 0..dialer.len() {
-        probes.push(probe(zone, Dialer { index, ..dialer.clone() }));
-    }
+    let probes = (0..dialer.len()).map(|index| probe_addresses(zone, &dialer, index));
+    tokio::time::timeout(CONNECT_TIMEOUT, any_succeeds(probes)).await.unwrap_or(false)
+}
 
-    let any_succeeded = probes.any(|result| future::ready(result.is_ok()));
-    tokio::time::timeout(CONNECT_TIMEOUT, any_succeeded).await.unwrap_or(false)
+/// Returns whether a probe succeeds at any address of one endpoint.
+async fn probe_addresses(zone: &Arc<str>, dialer: &Dialer, index: usize) -> bool {
+    let count = match dialer.tls {
+        Some(_) => resolve(dialer.endpoints[index].uri(), 0).await.unwrap_or_default().len(),
+        None => 1,
+    };
+
+    let probes = (0..count).map(|round| async move {
+        let dialer = Dialer { index, round, ..dialer.clone() };
+        probe(zone, dialer).await.is_ok()
+    });
+    any_succeeds(probes).await
+}
+
+async fn any_succeeds(probes: impl Iterator<Item = impl Future<Output = bool>>) -> bool {
+    let running: FuturesUnordered<_> = probes.collect();
+    running.any(future::ready).await
 }
 
 async fn probe(zone: &Arc<str>, dialer: Dialer) -> Result<(), Disconnect> {
@@ -144,14 +168,37 @@ async fn plain(endpoint: &Endpoint) -> Result<Channel, tonic::transport::Error> 
 async fn connect_tls(
     config: Arc<ClientConfig>,
     uri: Uri,
+    round: usize,
 ) -> io::Result<TokioIo<TlsStream<TcpStream>>> {
-    let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidInput, reason);
-    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-    let name = ServerName::try_from(host.clone()).map_err(|error| invalid(error.to_string()))?;
-    let port = uri.port_u16().unwrap_or(DEFAULT_TLS_PORT);
-    let stream = TcpStream::connect((host.as_str(), port)).await?;
+    let name = ServerName::try_from(host(&uri).to_owned());
+    let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+
+    let addresses = resolve(&uri, round).await?;
+    let stream = TcpStream::connect(&addresses[..]).await?;
     stream.set_nodelay(true)?;
     Ok(TokioIo::new(TlsConnector::from(config).connect(name, stream).await?))
+}
+
+fn host(uri: &Uri) -> &str {
+    uri.host().unwrap_or_default().trim_matches(['[', ']'])
+}
+
+/// Returns the addresses of a node in the order in which to try them.
+async fn resolve(uri: &Uri, round: usize) -> io::Result<Vec<SocketAddr>> {
+    let port = uri.port_u16().unwrap_or(DEFAULT_TLS_PORT);
+    let addresses = lookup_host((host(uri), port)).await?;
+    Ok(rotate(addresses.collect(), round))
+}
+
+/// Starts each round at another address, because one name may stand for several nodes. The resolver
+/// can keep listing a failed one first.
+fn rotate(mut addresses: Vec<SocketAddr>, round: usize) -> Vec<SocketAddr> {
+    addresses.sort_unstable();
+    addresses.dedup();
+
+    let first = round.checked_rem(addresses.len()).unwrap_or_default();
+    addresses.rotate_left(first);
+    addresses
 }
 
 fn endpoint(address: &str, tls: bool) -> Result<Endpoint, String> {
@@ -201,7 +248,25 @@ fn random() -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+
+    #[test]
+    fn every_address_of_every_name_is_tried_first_in_turn() {
+        let resolved: Vec<_> =
+            (1..=3).map(|host| SocketAddr::from(([10, 0, 0, host], 1))).collect();
+        for names in 1..=3 {
+            let mut dialer = Dialer::new(&vec!["global:1".to_owned(); names], None).unwrap();
+
+            let mut tried = BTreeSet::new();
+            for _ in 0..names * resolved.len() {
+                dialer.next();
+                tried.insert((dialer.index, rotate(resolved.clone(), dialer.round)[0]));
+            }
+            assert_eq!(tried.len(), names * resolved.len());
+        }
+    }
 
     #[test]
     fn scheme_must_match_tls_config() {
