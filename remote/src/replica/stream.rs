@@ -177,7 +177,7 @@ impl ProxyStream {
                     Err(status) => return Some(Err(status)),
                 },
                 work = self.mailbox.next() => {
-                    // Revoking a token triggers a replan of its mesh.
+                    // Revoking a token triggers a replan of every proxy that could hold it.
                     if work.plan && let Err(status) = self.reauthenticate() {
                         return Some(Err(status));
                     }

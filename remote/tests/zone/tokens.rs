@@ -23,6 +23,13 @@ impl Zone {
     }
 }
 
+fn token_id(token: &str) -> String {
+    let claims = token.split('.').nth(1).unwrap();
+    let claims = base64::Engine::decode(&base64::prelude::BASE64_URL_SAFE_NO_PAD, claims).unwrap();
+    let claims: Value = serde_json::from_slice(&claims).unwrap();
+    claims["jti"].as_str().unwrap().to_owned()
+}
+
 fn web_claims() -> Value {
     json!({"mesh": "default", "name": "web-1", "tags": {"kuma.io/service": ["web"]}, "validFor": "1h"})
 }
@@ -89,10 +96,7 @@ async fn revocation_closes_stream_but_rotation_does_not() {
     let connected = zone.connect_with(Some(&token), "a", &web()).await.unwrap();
     drop(connected);
 
-    let claims = token.split('.').nth(1).unwrap();
-    let claims = base64::Engine::decode(&base64::prelude::BASE64_URL_SAFE_NO_PAD, claims).unwrap();
-    let claims: Value = serde_json::from_slice(&claims).unwrap();
-    let id = claims["jti"].as_str().unwrap();
+    let id = token_id(&token);
     let mut envoy = zone.connect_with(Some(&token), "a", &web()).await.unwrap();
     wait_for(&mut envoy.resources, "a listener", TIMEOUT, has_listener).await.unwrap();
     let revoked = client.put(format!("{tokens}/revocations/{id}")).send().await.unwrap();
@@ -115,7 +119,7 @@ async fn optional_auth_flags_proxy_without_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ingress_requires_zone_token() {
+async fn ingress_requires_unrevoked_zone_token() {
     let zone = zone(DataplaneAuth::Required).await;
     let ingress = json!({"type": "ZoneIngress", "name": "ingress-1", "networking": {
         "address": "127.0.0.1", "port": 10001,
@@ -142,9 +146,19 @@ async fn ingress_requires_zone_token() {
     }
     let error = zone.rejection(Some(&token), &web()).await;
     assert!(error.contains("higuma generate dataplane-token"), "{error}");
-    let _connected = zone.connect_with(Some(&token), "i", &ingress).await.unwrap();
+    let mut envoy = zone.connect_with(Some(&token), "i", &ingress).await.unwrap();
     let listed = async || zone.rest("/zoneingresses").await["total"].clone();
     poll_until("registration", TIMEOUT, listed, |total| *total == 1).await.unwrap();
+    let is_configured = |status: &Value| status["items"][0]["higuma"]["upToDate"] == true;
+    let overview = async || zone.rest("/zoneingresses/_overview").await;
+    poll_until("the first configuration", TIMEOUT, overview, is_configured).await.unwrap();
+
+    let url = format!("http://{}/tokens/zone/revocations/{}", zone.rest, token_id(&token));
+    assert_eq!(reqwest::Client::new().put(url).send().await.unwrap().status(), 200);
+    // After 30 s, the periodic check would close the stream too.
+    let closed = tokio::time::timeout(Duration::from_secs(20), envoy.closed());
+    let error = closed.await.expect("the stream closes at once").to_string();
+    assert!(error.contains("is revoked"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

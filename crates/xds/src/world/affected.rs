@@ -79,6 +79,8 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
         Kind::Secret | Kind::MeshIdentity | Kind::MeshTrust | Kind::MeshOpenTelemetryBackend => {
             affected.meshes.insert(mesh);
         }
+        // A zone token may have been revoked, and a stream checks its token whenever it replans.
+        Kind::GlobalSecret => affected.ingresses = true,
         Kind::Dataplane => {
             let lookup = |mesh: Option<&MeshWorld>| {
                 let mesh = mesh?;
