@@ -41,7 +41,8 @@ DISK is the space still available to the node.")]
 pub(crate) struct StatusArgs {
     /// Wait up to DURATION for a healthy cluster (90s, 5m, 1h)
     ///
-    /// The cluster is healthy when it has a leader and every node has all earlier writes.
+    /// The cluster is healthy when it has a leader, every node has all earlier writes, and the newest
+    /// cluster version that all nodes support is enabled.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
     /// Output format

@@ -41,7 +41,8 @@ pub(super) async fn show(client: &Client, format: Format) -> Result<(), Failure>
     }
 }
 
-/// Waits until the cluster has a leader and every node has applied all earlier writes.
+/// Waits until the cluster has a leader, every node has applied all earlier writes, and the newest
+/// cluster version that all nodes support is enabled.
 async fn wait_until_healthy(client: &Client, timeout: Duration) -> Result<(), Failure> {
     let deadline = Instant::now() + timeout;
     let mut target = None;
@@ -93,8 +94,23 @@ fn unhealthy_reason(cluster: &Value, version: u64) -> Option<String> {
         }
     });
 
-    let has_no_quorum = cluster.get("failureTolerance").is_some_and(Value::is_null);
-    member_problem.or_else(|| has_no_quorum.then(|| "the leader has no quorum".to_owned()))
+    if member_problem.is_some() {
+        return member_problem;
+    }
+    if cluster.get("failureTolerance").is_some_and(Value::is_null) {
+        return Some("the leader has no quorum".to_owned());
+    }
+
+    // Enabling a version needs every node, so until then the loss of one blocks its features.
+    let supported = common_cluster_version(cluster)?;
+    let is_pending = cluster["clusterVersion"].as_u64()? < supported;
+    is_pending.then(|| format!("cluster version {supported} is not enabled yet"))
+}
+
+/// Returns the newest cluster version that every node supports, if all of them report theirs.
+fn common_cluster_version(cluster: &Value) -> Option<u64> {
+    let members = cluster["members"].as_array()?;
+    members.iter().map(|member| member["supports"]["newest"].as_u64()).min()?
 }
 
 async fn transfer_leader(args: &TransferArgs) -> Result<(), Failure> {
@@ -278,6 +294,18 @@ mod tests {
         let cluster = json!({"leader": 1, "failureTolerance": null});
         assert_eq!(unhealthy_reason(&cluster, 7).unwrap(), "the leader has no quorum");
         assert!(status(&cluster).contains("Health: no quorum"));
+    }
+
+    #[test]
+    fn cluster_is_unhealthy_until_common_version_is_enabled() {
+        let member = |newest: u64| json!({"version": 7, "supports": {"newest": newest}});
+        let mut cluster = json!({"leader": 1, "members": [member(14), member(13)]});
+
+        cluster["clusterVersion"] = json!(2);
+        assert_eq!(unhealthy_reason(&cluster, 7).unwrap(), "cluster version 13 is not enabled yet");
+
+        cluster["clusterVersion"] = json!(13);
+        assert_eq!(unhealthy_reason(&cluster, 7), None);
     }
 
     #[test]
