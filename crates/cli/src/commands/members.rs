@@ -226,6 +226,10 @@ fn print_removal_hint(id: u64) {
         "next: node {id} exits automatically if it is still running. Disable its service \
          and delete its data directory. Its ID cannot be reused"
     ));
+    note(format!(
+        "next: unless another node now has its address, remove node {id} from HIGUMA_SERVER, your \
+         contexts and each zone's --global. Until then, they trust its certificate"
+    ));
 }
 
 fn print_addition_hint(id: u64) {
