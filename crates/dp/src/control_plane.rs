@@ -225,11 +225,13 @@ impl ControlPlane {
     }
 
     async fn lookup(&self, name: &str) {
-        if let Ok(Ok(addrs)) =
-            tokio::time::timeout(DNS_TIMEOUT, tokio::net::lookup_host(name)).await
-        {
+        let Some((host, port)) = name.rsplit_once(':') else { return };
+        let Ok(port) = port.parse() else { return };
+
+        let lookup = higuma_resolver::resolve(host, port);
+        if let Ok(Ok(addrs)) = tokio::time::timeout(DNS_TIMEOUT, lookup).await {
             let mut addrs: Vec<_> =
-                addrs.take(MAX_ADDRESSES).map(|addr| addr.to_string()).collect();
+                addrs.iter().take(MAX_ADDRESSES).map(ToString::to_string).collect();
             addrs.sort();
             lock(&self.directory).resolved.insert(name.to_owned(), addrs);
             self.publish();

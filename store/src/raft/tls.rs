@@ -147,7 +147,8 @@ impl PeerConnector {
         let server =
             ServerName::try_from(host.clone()).map_err(|error| invalid(error.to_string()))?;
         let port = uri.port_u16().unwrap_or(DEFAULT_PORT);
-        let stream = TcpStream::connect((host.as_str(), port)).await?;
+        let addresses = higuma_resolver::resolve(&host, port).await?;
+        let stream = TcpStream::connect(&addresses[..]).await?;
         stream.set_nodelay(true)?;
         let stream = TlsConnector::from(self.config).connect(server, stream).await?;
         if let Some(names) = &self.names {

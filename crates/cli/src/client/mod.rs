@@ -72,6 +72,20 @@ pub(crate) fn builder<'a>(urls: impl IntoIterator<Item = &'a Url>) -> reqwest::C
     }
 }
 
+/// Adapts [`higuma_resolver`] to reqwest.
+struct Resolver;
+
+impl reqwest::dns::Resolve for Resolver {
+    fn resolve(&self, name: reqwest::dns::Name) -> reqwest::dns::Resolving {
+        Box::pin(async move {
+            // reqwest replaces port 0 with that of the URL.
+            let addresses = higuma_resolver::resolve(name.as_str(), 0).await?;
+            let addresses: reqwest::dns::Addrs = Box::new(addresses.into_iter());
+            Ok(addresses)
+        })
+    }
+}
+
 impl Client {
     pub(crate) fn new(servers: Vec<Url>, timeout: Duration, trust: &Trust) -> Result<Self, String> {
         let mut http = builder(&servers);
@@ -84,6 +98,7 @@ impl Client {
         }
         let http = http
             .connect_timeout(CONNECT_TIMEOUT)
+            .dns_resolver(Resolver)
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
             .user_agent(concat!("higuma/", env!("CARGO_PKG_VERSION")))
@@ -259,6 +274,11 @@ impl Client {
     }
 
     async fn attempt(&self, server: &Url, request: &Request, timeout: Duration) -> Outcome {
+        // A slow first lookup must not use up the timeouts. The request reports a failed one.
+        if let Some(host) = server.domain() {
+            drop(higuma_resolver::resolve(host, 0).await);
+        }
+
         let started = Instant::now();
         let result = self.build_request(server, request).timeout(timeout).send().await;
         if self.is_verbose {

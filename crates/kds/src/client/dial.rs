@@ -11,7 +11,7 @@ use higuma_model::Backoff;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::Code;
@@ -186,8 +186,8 @@ fn host(uri: &Uri) -> &str {
 /// Returns the addresses of a node in the order in which to try them.
 async fn resolve(uri: &Uri, round: usize) -> io::Result<Vec<SocketAddr>> {
     let port = uri.port_u16().unwrap_or(DEFAULT_TLS_PORT);
-    let addresses = lookup_host((host(uri), port)).await?;
-    Ok(rotate(addresses.collect(), round))
+    let addresses = higuma_resolver::resolve(host(uri), port).await?;
+    Ok(rotate(addresses, round))
 }
 
 /// Starts each round at another address, because one name may stand for several nodes. The resolver
