@@ -274,9 +274,10 @@ impl Client {
     }
 
     async fn attempt(&self, server: &Url, request: &Request, timeout: Duration) -> Outcome {
-        // A slow first lookup must not use up the timeouts. The request reports a failed one.
+        // A slow first lookup must not use up the connect timeout. The request reports a failed one.
         if let Some(host) = server.domain() {
-            drop(higuma_resolver::resolve(host, 0).await);
+            let lookup = higuma_resolver::resolve(host, 0);
+            drop(tokio::time::timeout(timeout, lookup).await);
         }
 
         let started = Instant::now();
