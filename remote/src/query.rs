@@ -194,7 +194,11 @@ async fn health(zone: &Zone) -> ZoneHealth {
         Some(ClientState::Syncing | ClientState::Synced { .. }) | None => {}
     }
 
-    for (id, member) in zone.store.cluster_after_sync().await.health.members {
+    let cluster = zone.store.cluster_after_sync().await;
+    for (id, time) in cluster.wall_times() {
+        health.replica_times.insert(id, time.0);
+    }
+    for (id, member) in cluster.health.members {
         if let Some(problem) = member.problem {
             health.replica_problems.insert(id, problem);
         }

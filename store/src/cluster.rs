@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use higuma_model::{ClusterId, SecretsKeyId};
+use higuma_model::{ClusterId, SecretsKeyId, Timestamp};
 
 use crate::latency::micros;
 use crate::options::NodeId;
@@ -144,6 +144,8 @@ pub struct MemberState {
     /// Whether the log or a snapshot contains secrets written before the active key took effect.
     pub stale_secrets_in_log: bool,
     pub stale_secrets_in_snapshots: bool,
+    /// The time on the member's clock when it responded. Older releases do not report it.
+    pub wall_time: Option<Timestamp>,
 }
 
 impl MemberState {
@@ -179,6 +181,7 @@ impl From<&proto::StatusReply> for MemberState {
             secrets_keys: status.secrets_keys.iter().copied().map(SecretsKeyId).collect(),
             stale_secrets_in_log: status.former_secrets_in_log,
             stale_secrets_in_snapshots: status.former_secrets_in_snapshots,
+            wall_time: status.wall_time.map(Timestamp),
             supported_versions: SupportedVersions::from_wire(
                 status.oldest_supported,
                 status.newest_supported,
@@ -208,6 +211,17 @@ impl Cluster {
                 members: hashes.into_iter().map(|(id, _)| id).collect(),
             })
             .collect()
+    }
+
+    /// Returns the time that each member reported.
+    pub fn wall_times(&self) -> BTreeMap<NodeId, Timestamp> {
+        let mut times = BTreeMap::new();
+        for member in &self.members {
+            if let Ok(MemberState { wall_time: Some(time), .. }) = member.state {
+                times.insert(member.id, time);
+            }
+        }
+        times
     }
 
     /// Returns the highest last log index of any member.

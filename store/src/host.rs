@@ -7,7 +7,9 @@
 pub mod simulated;
 
 use std::io;
+use std::time::{SystemTime, UNIX_EPOCH};
 
+use higuma_model::Timestamp;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -25,6 +27,12 @@ pub(crate) fn is_simulated() -> bool {
     return simulated::machine().is_some();
     #[cfg(not(feature = "simulation"))]
     false
+}
+
+/// Returns the time on the host's wall clock. No decision of Raft depends on it.
+pub(crate) fn wall_time() -> Timestamp {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Timestamp(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX))
 }
 
 /// Runs blocking file I/O on the blocking pool. A simulation runs it as an ordinary task, because

@@ -146,6 +146,8 @@ messages! {
         pub write_error: Option<String>,
         /// By replica ID, the reason why that replica cannot help to commit a write.
         pub replica_problems: BTreeMap<u64, String>,
+        /// By replica ID, the time on that replica's clock, in Unix milliseconds.
+        pub replica_times: BTreeMap<u64, i64>,
     }
 
     /// Numbers of connected proxies by version.

@@ -27,6 +27,17 @@ schemas! {
         pub valid_for: String,
     }
 
+    /// The result of replacing all signing keys.
+    pub struct ReplacedKeys {
+        /// The ID of the new key.
+        pub kid: String,
+        /// The IDs of the deleted keys.
+        pub deleted: Vec<String>,
+        /// If the request's own token is now invalid, a new one with the same user, groups and
+        /// expiry.
+        pub token: Option<String>,
+    }
+
     /// The keys of a Kuma mesh's dataplane tokens.
     #[derive(Default)]
     #[serde(default, deny_unknown_fields)]

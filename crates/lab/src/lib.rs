@@ -57,6 +57,7 @@
 
 mod access;
 mod backend;
+mod clock;
 mod endpoint;
 mod exec;
 mod lab;
@@ -70,6 +71,7 @@ mod topology;
 mod wait;
 
 pub use backend::{Backend, Compose, Loopback, Namespaces};
+pub use clock::faketime_library;
 pub use endpoint::{Connection, Endpoint, Response};
 pub use exec::{Exec, Output, binary, command, higuma, strace_sync_delay, use_current_exe};
 pub use lab::Lab;

@@ -117,6 +117,18 @@ pub enum Check {
     },
 }
 
+impl Check {
+    /// Returns a check that a mesh's resources of one kind are still those in `snapshot`.
+    pub fn list_unchanged(snapshot: &crate::Snapshot, kind: Kind, mesh: &str) -> Self {
+        Self::ListUnchanged {
+            kind,
+            mesh: mesh.into(),
+            count: snapshot.in_mesh(kind, mesh).count() as u64,
+            version: snapshot.version(),
+        }
+    }
+}
+
 /// A change to one or more resources.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {

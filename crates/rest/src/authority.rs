@@ -16,10 +16,7 @@ impl Authority for BuiltinAuthority {
         params: CaParams,
     ) -> Result<CaPair, AuthorityError> {
         let name = format!("{mesh} {backend}");
-        let ca = match params.rsa_bits {
-            None => pki::Authority::generate(&name, params.lifetime)?,
-            Some(bits) => pki::Authority::generate_rsa(&name, bits, params.lifetime)?,
-        };
+        let ca = pki::Authority::generate_mesh_ca(&name, params.rsa_bits, params.lifetime)?;
         Ok(CaPair { certificate_pem: ca.certificate_pem().to_owned(), key_pem: ca.key_pem() })
     }
 }

@@ -1,5 +1,7 @@
 //! `GET /_check`: the health of the deployment, as far as this node can see it. It needs no quorum.
 
+mod clocks;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ use higuma_model::spec::ZoneInsight;
 use higuma_model::{Key, Kind, Role, Snapshot, unmatched_references};
 use higuma_store::WriteError;
 
-use crate::api::Api;
+use crate::api::{Api, now};
 use crate::error::ApiError;
 use crate::index::{evaluate, zone_of};
 use crate::response::ApiResponse;
@@ -39,6 +41,7 @@ fn finding(status: Status, message: String, fix: &str) -> Finding {
 
 pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
     let (caller, api) = (call.caller(), &*call.api.clone());
+    let started = now();
     let state = api.store.snapshot();
     let policies = evaluate(api, {
         let state = state.clone();
@@ -48,7 +51,7 @@ pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
     let probe = async {
         let write = api.store.probe_write().await;
         let cluster = api.store.cluster_after_sync().await;
-        (write.err(), cluster::describe(api, &cluster))
+        (write.err(), cluster)
     };
     let ((write_error, cluster), (), versions, health, policies) = tokio::join!(
         probe,
@@ -57,6 +60,8 @@ pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
         zone_health(api, &state),
         policies
     );
+    let clocks = clocks::check(api, &cluster, &health, &(started..=now()));
+    let cluster = cluster::describe(api, &cluster);
     let propagation = progress::propagation(api);
     let checks = [
         (
@@ -69,6 +74,7 @@ pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
             "the members have the same state, and free disk space",
             [storage(&cluster), quota(api, &state)].concat(),
         ),
+        ("clocks", "the clocks of all control planes agree", clocks),
         ("zones", "every zone is online and in sync", zones(api, &propagation, health)),
         (
             "ingresses",

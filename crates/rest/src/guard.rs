@@ -28,13 +28,15 @@ pub(crate) async fn guard(State(api): Shared, request: Request, next: Next) -> R
 }
 
 async fn serve(api: &Api, request: Request, next: Next) -> Result<Response, ApiError> {
-    let (mut parts, body) = request.into_parts();
+    let (mut parts, mut body) = request.into_parts();
     let caller = authenticate(api, &parts).await?;
     authorize(&caller, &parts)?;
     let _permit = charge(api, &caller, &parts, &body)?;
 
     let check = RevocationCheck::for_request(&caller, &parts);
     if check == RevocationCheck::BeforeHandler {
+        // A client that holds back the body must not be able to outlast a revocation.
+        body = Body::from(body::read(body).await?);
         let read = api.store.read(Consistency::Linearizable).await;
         let snapshot = read.map_err(|error| (Action::Authenticate, error))?;
         caller.require_valid_token(&snapshot)?;

@@ -33,6 +33,10 @@ use x509_parser::nom::Finish as _;
 /// certificate.
 pub const CLOCK_SKEW: Duration = Duration::from_hours(1);
 
+/// The `notBefore` of a mesh's CAs, and the `thisUpdate` of their CRLs. Every proxy verifies these,
+/// so they must not depend on the clock of the one node that signs them.
+const MESH_CA_START: OffsetDateTime = OffsetDateTime::UNIX_EPOCH;
+
 /// A certificate authority that can sign.
 pub struct Authority {
     certificate_pem: String,
@@ -79,32 +83,30 @@ impl Authority {
     /// # Errors
     /// Fails if key generation or encoding fails.
     pub fn generate(common_name: &str, validity: Duration) -> Result<Self, PkiError> {
-        Self::self_signed(new_key()?, common_name, validity)
+        Self::self_signed(new_key()?, params(common_name, validity))
     }
 
-    /// Generates a CA with an RSA key. This takes hundreds of milliseconds for 2048 bits and
+    /// Generates the root CA of a mesh. It expires after `validity`, and is valid at any earlier
+    /// time. With `rsa_bits` its key is RSA, which takes hundreds of milliseconds for 2048 bits and
     /// seconds for 4096.
     ///
     /// # Errors
     /// See [`Authority::generate`].
-    pub fn generate_rsa(
+    pub fn generate_mesh_ca(
         common_name: &str,
-        bits: u32,
+        rsa_bits: Option<u32>,
         validity: Duration,
     ) -> Result<Self, PkiError> {
-        let to_error = |cause: &dyn std::fmt::Display| PkiError::Rsa(cause.to_string());
-        let key = rsa::RsaPrivateKey::new(&mut rsa::rand_core::OsRng, bits as usize);
-        let der = key
-            .map_err(|error| to_error(&error))?
-            .to_pkcs8_der()
-            .map_err(|error| to_error(&error))?;
-        let der = PrivatePkcs8KeyDer::from(der.as_bytes());
-        let key = KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_RSA_SHA256);
-        Self::self_signed(key.map_err(PkiError::Sign)?, common_name, validity)
+        let key = match rsa_bits {
+            Some(bits) => new_rsa_key(bits)?,
+            None => new_key()?,
+        };
+        let mut params = params(common_name, validity);
+        params.not_before = MESH_CA_START;
+        Self::self_signed(key, params)
     }
 
-    fn self_signed(key: KeyPair, common_name: &str, validity: Duration) -> Result<Self, PkiError> {
-        let mut params = params(common_name, validity);
+    fn self_signed(key: KeyPair, mut params: CertificateParams) -> Result<Self, PkiError> {
         // Allow one level of intermediates, for zone CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -275,6 +277,14 @@ fn new_key() -> Result<KeyPair, PkiError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(PkiError::Sign)
 }
 
+fn new_rsa_key(bits: u32) -> Result<KeyPair, PkiError> {
+    let key = rsa::RsaPrivateKey::new(&mut rsa::rand_core::OsRng, bits as usize);
+    let key = key.map_err(|error| PkiError::Rsa(error.to_string()))?;
+    let document = key.to_pkcs8_der().map_err(|error| PkiError::Rsa(error.to_string()))?;
+    let der = PrivatePkcs8KeyDer::from(document.as_bytes());
+    KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_RSA_SHA256).map_err(PkiError::Sign)
+}
+
 fn params(common_name: &str, validity: Duration) -> CertificateParams {
     let now = OffsetDateTime::now_utc();
     let mut params = CertificateParams::default();
@@ -326,7 +336,7 @@ mod tests {
 
     #[test]
     fn supports_rsa_ca() {
-        let ca = Authority::generate_rsa("mesh", 2048, DAY).expect("generate");
+        let ca = Authority::generate_mesh_ca("mesh", Some(2048), DAY).expect("generate");
         let reloaded = Authority::from_pem(ca.certificate_pem(), &ca.key_pem()).expect("from_pem");
         assert!(reloaded.issue(&Subject::default(), DAY).is_ok());
         assert!(
@@ -336,7 +346,7 @@ mod tests {
                 .issue(&Subject::default(), DAY)
                 .is_ok()
         );
-        assert!(Authority::generate_rsa("mesh", 16, DAY).is_err());
+        assert!(Authority::generate_mesh_ca("mesh", Some(16), DAY).is_err());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use higuma_model::{Operation, Snapshot, Timestamp, Transaction, ZoneRevocations};
 use higuma_serve::pki::CLOCK_SKEW;
 
-use super::{compare_and_swap, now};
+use super::compare_and_swap;
 
 const _: () = assert!(ZoneRevocations::BACKDATING == CLOCK_SKEW.as_secs().cast_signed());
 
@@ -24,17 +24,18 @@ fn extended(
     (revoked.serials.len() <= ZoneRevocations::MAX_SERIALS).then_some(revoked)
 }
 
-/// Returns the transaction that revokes all of a zone's certificates, and the time from which new
-/// ones are accepted. Returns `None` if too many serial numbers were revoked within an hour.
+/// Returns the transaction that revokes the certificates issued to a zone until `now`, and the time
+/// from which new ones are accepted. Returns `None` if too many serial numbers were revoked within
+/// an hour.
 pub(crate) fn revoke(
     state: &Snapshot,
     zone: &str,
     serial: Option<String>,
+    now: Timestamp,
 ) -> Option<(Transaction, Timestamp)> {
-    let now = now().0 / 1000;
-    let revoked = extended(ZoneRevocations::load(state, zone), now, serial)?;
+    let revoked = extended(ZoneRevocations::load(state, zone), now.0 / 1000, serial)?;
     let transaction = compare_and_swap(state, vec![Operation::Put(revoked.draft(zone))]);
-    Some((transaction, Timestamp((now + 1) * 1000)))
+    Some((transaction, Timestamp(revoked.before.saturating_mul(1000))))
 }
 
 #[cfg(test)]

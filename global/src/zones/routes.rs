@@ -15,7 +15,7 @@ use std::time::Duration;
 use higuma_kds::batch::parse_cluster;
 use higuma_model::spec::ZoneInsight;
 use higuma_model::{
-    Admission, ClusterVersion, Key, Kind, Loopback, Rejection, Resource, Role, owned_by,
+    Admission, ClusterVersion, Key, Kind, Loopback, Rejection, Resource, Role, Timestamp, owned_by,
 };
 use higuma_rest::{Action, Api, ApiError};
 use higuma_serve::axum::Router;
@@ -162,13 +162,14 @@ async fn revoke(
             return Err(ApiError::bad_request(reason));
         }
     };
+    let revoked_at = revocation_time(&body["clientTime"], super::now())?;
     let read = registry.store.read(Consistency::Linearizable).await;
     let snapshot = read.map_err(|error| (action, error))?;
     if snapshot.cluster_version() < ClusterVersion::ZONE_CAS {
         let reason = "not all global nodes support zone revocation; upgrade them first";
         return Err(ApiError::new(StatusCode::CONFLICT, "Upgrade required", reason));
     }
-    let revocation = revocations::revoke(&snapshot, &zone, serial);
+    let revocation = revocations::revoke(&snapshot, &zone, serial, revoked_at);
     let (transaction, valid_from) = revocation.ok_or_else(|| {
         let reason = "too many serial numbers were revoked for this zone; retry in an hour or omit \
              the certificate";
@@ -178,16 +179,45 @@ async fn revoke(
     tracing::warn!(zone, "zone certificates revoked");
     store_revocations(&registry.store).await?;
     let stored = registry.store.snapshot();
-    // Wait until the cutoff has passed, so that a certificate issued after this response is valid.
+    // The cutoff is rounded up to a second. Wait for that, so that a certificate issued after this
+    // response is valid. A client whose clock differs must wait for `validFrom` itself.
     let remaining_ms = u64::try_from(valid_from.0 - super::now().0).unwrap_or_default();
-    tokio::time::sleep(Duration::from_millis(remaining_ms)).await;
+    tokio::time::sleep(Duration::from_millis(remaining_ms.min(1000))).await;
     let known = snapshot.get(&Key::new(Kind::Zone, "", &zone)).is_some();
     Ok(Json(json!({
         "zone": zone,
         "known": known,
         "version": stored.version(),
+        "validFrom": valid_from.0,
         "exposedMeshes": zone_cas::exposed_meshes(&stored, &zone),
     })))
+}
+
+/// Returns the time up to which certificates are revoked: the later of this node's and the
+/// client's, in Unix milliseconds. Certificates are usually issued on the client's host.
+///
+/// If the two differ much, one is wrong. The earlier would then miss certificates, and the later
+/// would also revoke their replacements.
+fn revocation_time(client_time: &Value, now: Timestamp) -> Result<Timestamp, ApiError> {
+    const MAX_SKEW_SECONDS: u64 = 60;
+
+    if client_time.is_null() {
+        return Ok(now);
+    }
+    let Some(client_time) = client_time.as_i64() else {
+        return Err(ApiError::bad_request("invalid clientTime: expected Unix milliseconds"));
+    };
+
+    let skew_seconds = client_time.abs_diff(now.0) / 1000;
+    if skew_seconds > MAX_SKEW_SECONDS {
+        let reason = format!(
+            "nothing was revoked: certificates are revoked by their time of issue, and the clocks \
+             of this node and the client differ by {skew_seconds} s. Correct the wrong clock, or \
+             use another node or client; `higuma check` compares the nodes' clocks"
+        );
+        return Err(ApiError::new(StatusCode::CONFLICT, "Clock skew", reason));
+    }
+    Ok(now.max(Timestamp(client_time)))
 }
 
 /// Checks for a lowercase hexadecimal serial number of at most 20 bytes (RFC 5280).

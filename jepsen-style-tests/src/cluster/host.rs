@@ -10,7 +10,7 @@ use super::corruption::{self, Corruption};
 use super::disk::Disk;
 use super::fsync::Tracer;
 use super::links::Links;
-use super::{Alive, block_on, clock};
+use super::{Alive, block_on};
 use crate::args::Database;
 use crate::nemesis::{DiskFault, FailStop, Fault};
 
@@ -114,7 +114,7 @@ impl Host {
             self.disk()?.set_full(new.disk_full)?;
         }
         if new.clock_offset_secs != old.clock_offset_secs {
-            clock::set(&self.lab, &self.name, new.clock_offset_secs)?;
+            self.lab.set_clock_offset(&self.name, new.clock_offset_secs)?;
         }
         // A control plane exits when it runs out of disk space.
         self.stopped |= old.disk_full && !new.disk_full;

@@ -1,7 +1,7 @@
 //! History compaction. The leader proposes it and every node applies it.
 
 use std::sync::Weak;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use higuma_model::Timestamp;
 use tokio_util::sync::CancellationToken;
@@ -84,8 +84,7 @@ async fn compact(store: &Store) {
     if store.leader() != Some(store.node()) {
         return;
     }
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now = Timestamp(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX));
+    let now = crate::host::wall_time();
     let Some(version) = store.history().compaction_target(RETENTION, now).await else { return };
     match store.compact(version).await {
         Ok(()) => tracing::info!(version, "history compacted"),

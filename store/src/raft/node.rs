@@ -377,6 +377,7 @@ impl RaftNode {
             unreachable,
             health,
             behind_black_hole,
+            wall_time: Some(crate::host::wall_time().0),
         }
     }
 }

@@ -187,6 +187,23 @@ pub(crate) enum TokenCommand {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Replace all signing keys with a new one, which invalidates all tokens at once
+    #[command(after_long_help = "\
+Examples:
+  higuma token replace-keys                            # on a control plane's own host
+  higuma token replace-keys --context prod > new.token
+  higuma token replace-keys --dataplanes-of shop --wait
+
+Use this after a key or an administrator's token was stolen. If the command invalidates your own
+token, it prints a new one.")]
+    ReplaceKeys {
+        #[command(flatten)]
+        waiting: WaitFlags,
+        #[command(flatten)]
+        kind: TokenKindFlags,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Delete an old signing key and invalidate its tokens
     #[command(after_long_help = "\
 Examples:

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
+use higuma_api::tokens::ReplacedKeys;
 use higuma_model::Timestamp;
 use higuma_model::spec::SERVICE_TAG;
 use higuma_tokens::{Claims, DataplaneClaims, Validity, ZoneClaims};
@@ -16,7 +17,7 @@ use time::format_description::well_known::Rfc3339;
 use super::Session;
 use crate::args::{
     Connection, DataplaneTokenArgs, OfflineKey, TokenArgs, TokenCommand, TokenKindFlags,
-    UserTokenArgs, ZoneTokenArgs,
+    UserTokenArgs, WaitFlags, ZoneTokenArgs,
 };
 use crate::client::Request;
 use crate::client::trust::Token;
@@ -154,6 +155,9 @@ pub(crate) async fn token(args: &TokenArgs) -> Result<(), Failure> {
                  until their keys are deleted"
             ))
         }
+        TokenCommand::ReplaceKeys { waiting, kind, connection } => {
+            replace_keys(&TokenKind::from_flags(kind), waiting, connection).await
+        }
         TokenCommand::DeleteKey { key, waiting, kind: kind_flags, connection } => {
             let path = TokenKind::from_flags(kind_flags).path(&[KEYS, key]);
             let session = Session::open(connection)?;
@@ -166,6 +170,32 @@ pub(crate) async fn token(args: &TokenArgs) -> Result<(), Failure> {
                 }
             }
         }
+    }
+}
+
+async fn replace_keys(
+    kind: &TokenKind<'_>,
+    waiting: &WaitFlags,
+    connection: &Connection,
+) -> Result<(), Failure> {
+    let client = Session::open(connection)?.client;
+    let request = Request::new(Method::POST, &kind.path(&["_replace-keys"]));
+    let replaced: ReplacedKeys = client.fetch(&request).await?;
+
+    let summary = format!(
+        "key {} is now the only signing key; all tokens of the earlier keys are revoked",
+        replaced.kid
+    );
+    if let Some(token) = replaced.token {
+        print(token)?;
+        note(format!("{summary}, including yours: use the printed token from now on"));
+    } else {
+        print(summary)?;
+    }
+
+    match kind {
+        TokenKind::Users => Ok(()),
+        TokenKind::Ingresses | TokenKind::Dataplanes(_) => waiting.until_revoked(&client).await,
     }
 }
 

@@ -1,7 +1,9 @@
 //! `higuma zone replace`, `revoke` and `rotate-cas`, and the preview for `higuma delete zone`.
 
 use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use higuma_model::{Timestamp, rfc3339};
 use higuma_serve::pki::CertInfo;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
@@ -10,7 +12,7 @@ use super::Session;
 use crate::args::{ReplaceZoneArgs, RevokeZoneArgs, RotateCasArgs};
 use crate::client::{ApiResponse, CallError, Client, Request};
 use crate::failure::Failure;
-use crate::output::{confirm, print, table};
+use crate::output::{confirm, note, print, table};
 
 pub(crate) async fn replace(args: &ReplaceZoneArgs) -> Result<(), Failure> {
     let (client, zone) = (Session::open(&args.connection)?.client, &args.name);
@@ -51,7 +53,8 @@ pub(crate) async fn revoke(args: &RevokeZoneArgs) -> Result<(), Failure> {
     let certificate =
         args.certificate.as_deref().map(|file| read_serial(file, name)).transpose()?;
     let client = Session::open(&args.connection)?.client;
-    let request = Request::post(&["zones", name, "_revoke"], json!({"certificate": certificate}));
+    let body = json!({"certificate": certificate, "clientTime": now().0});
+    let request = Request::post(&["zones", name, "_revoke"], body);
     let response = require_global(client.send(&request).await)?.body;
     print(format!(
         "zone {name} is disconnected from the global control plane: all its certificates \
@@ -72,6 +75,9 @@ pub(crate) async fn revoke(args: &RevokeZoneArgs) -> Result<(), Failure> {
              cannot be revoked: move the mesh to a new CA backend"
         ))?;
     }
+    if let Some(valid_from) = response["validFrom"].as_i64() {
+        wait_for_cutoff(Timestamp(valid_from)).await;
+    }
     print(format!(
         "next: install a new certificate on every replica (`higuma generate cluster-tls --renew \
          --zones {name}=ADDRESS …`). The zone's own replicas and proxies accept the old ones \
@@ -79,6 +85,33 @@ pub(crate) async fn revoke(args: &RevokeZoneArgs) -> Result<(), Failure> {
     ))?;
     warn_about_kuma(&client).await;
     args.waiting.confirm(&client, Some(name)).await
+}
+
+fn now() -> Timestamp {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Timestamp(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX))
+}
+
+/// Waits until this host's clock has passed the cutoff of a revocation, because a certificate that
+/// it issued earlier would be revoked too. Only warns if that takes long.
+async fn wait_for_cutoff(cutoff: Timestamp) {
+    const MAX_WAIT: Duration = Duration::from_secs(65);
+
+    let remaining_ms = u64::try_from(cutoff.0.saturating_sub(now().0)).unwrap_or_default();
+    let remaining = Duration::from_millis(remaining_ms);
+    if remaining > MAX_WAIT {
+        note(format!(
+            "warning: an earlier revocation was made with a fast clock, so certificates are \
+             accepted only if they are issued after {}",
+            rfc3339(cutoff)
+        ));
+        return;
+    }
+
+    if remaining.as_secs() > 1 {
+        note(format!("waiting {} s for this host's clock to catch up", remaining.as_secs()));
+    }
+    tokio::time::sleep(remaining).await;
 }
 
 /// Returns the serial number of a certificate after checking that it belongs to the zone.

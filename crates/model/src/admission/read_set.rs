@@ -101,12 +101,7 @@ impl ReadSet<'_> {
     }
 
     fn add_list(&mut self, kind: Kind, mesh: &str) {
-        self.add(Check::ListUnchanged {
-            kind,
-            mesh: mesh.into(),
-            count: self.snapshot.in_mesh(kind, mesh).count() as u64,
-            version: self.snapshot.version(),
-        });
+        self.add(Check::list_unchanged(self.snapshot, kind, mesh));
     }
 
     fn add(&mut self, check: Check) {

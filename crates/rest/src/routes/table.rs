@@ -196,6 +196,8 @@ fn tokens() -> Vec<Route> {
             get(concat!($prefix, "/signing-keys"), Admin, "List the signing keys"),
             post(concat!($prefix, "/signing-keys"), Admin, "Generate a new active signing key"),
             Route::new(Method::DELETE, concat!($prefix, "/signing-keys/{id}"), Admin, "Delete a signing key"),
+            post(concat!($prefix, "/_replace-keys"), Admin, "Replace all signing keys with a new one")
+                .returns(Content::of::<higuma_api::tokens::ReplacedKeys>()),
             get(concat!($prefix, "/revocations"), Admin, "List the revoked tokens"),
             Route::new(Method::PUT, concat!($prefix, "/revocations/{id}"), Admin, "Revoke a token"),
             Route::new(Method::DELETE, concat!($prefix, "/revocations/{id}"), Admin, "Remove a revocation"),

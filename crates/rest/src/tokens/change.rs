@@ -4,13 +4,14 @@ use higuma_model::{
     ApplyRejection, Check, Key, Operation, Origin, Snapshot, Transaction, WriteOptions,
 };
 use higuma_store::{Consistency, WriteError};
-use higuma_tokens::TokenKind;
+use higuma_tokens::{TokenKind, VerifiedCredential};
 use http::StatusCode;
 use http::request::Parts;
 use serde_json::Value;
 
 use super::routes::ACTION;
 use crate::api::{Api, now};
+use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::optimistic::MAX_ATTEMPTS;
 use crate::origin;
@@ -19,6 +20,8 @@ use crate::write::random;
 
 /// The operations to write and the response to return.
 pub(super) struct Change {
+    /// Checks in addition to those on the targets of the operations.
+    checks: Vec<Check>,
     operations: Vec<Operation>,
     status: StatusCode,
     body: Value,
@@ -26,11 +29,16 @@ pub(super) struct Change {
 
 impl Change {
     pub(super) fn new(operations: Vec<Operation>, status: StatusCode, body: Value) -> Self {
-        Self { operations, status, body }
+        Self { checks: Vec::new(), operations, status, body }
     }
 
     pub(super) fn none(body: Value) -> Self {
-        Self { operations: Vec::new(), status: StatusCode::OK, body }
+        Self::new(Vec::new(), StatusCode::OK, body)
+    }
+
+    pub(super) fn with_check(mut self, check: Check) -> Self {
+        self.checks.push(check);
+        self
     }
 }
 
@@ -42,11 +50,17 @@ pub(super) async fn change(
     build: impl Fn(&Snapshot) -> Result<Change, ApiError>,
 ) -> Result<ApiResponse, ApiError> {
     let origin: Origin = origin::from_request(api, ACTION, parts)?;
+    let caller = Caller::from_request(parts);
     for attempt in 1.. {
         let read = api.store.read(Consistency::Linearizable).await;
         let snapshot = read.map_err(|error| (ACTION, error))?;
-        let mut checks: Vec<_> = mesh(&snapshot, kind)?.into_iter().map(Check::Exists).collect();
-        let Change { operations, status, body } = build(&snapshot)?;
+        caller.require_valid_token(&snapshot)?;
+        let mesh = mesh(&snapshot, kind)?;
+        let Change { mut checks, operations, status, body } = build(&snapshot)?;
+        checks.extend(mesh.map(Check::Exists));
+        if let Some(kid) = caller.token().and_then(VerifiedCredential::kid) {
+            checks.push(Check::Exists(TokenKind::User.signing_key_secret(kid)));
+        }
         let respond =
             |version| ApiResponse { status, version, modified_at: None, body, replayed: false };
         if operations.is_empty() {

@@ -3,6 +3,7 @@
 mod change;
 mod issue;
 mod kuma;
+mod replace;
 mod routes;
 #[cfg(test)]
 mod tests;

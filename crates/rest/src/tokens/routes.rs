@@ -8,6 +8,7 @@
 //! GET    …/signing-keys           lists the key IDs and marks the active key
 //! POST   …/signing-keys           generates a new active key
 //! DELETE …/signing-keys/{kid}     deletes an old key, which invalidates its tokens
+//! POST   …/_replace-keys          replaces all keys with a new one, which invalidates all tokens
 //! PUT    …/kuma-keys              replaces the public keys of Kuma's dataplane tokens
 //! GET    …/revocations            lists the revoked token IDs
 //! PUT    …/revocations/{id}       revokes a token
@@ -30,6 +31,7 @@ use serde_json::{Value, json};
 use super::change::{Change, change, mesh};
 use super::issue::{dataplane_token, user_token, zone_token};
 use super::kuma::put_kuma_keys;
+use super::replace::replace_keys;
 use crate::api::{Api, Shared};
 use crate::caller::Caller;
 use crate::error::{Action, ApiError};
@@ -41,6 +43,7 @@ pub(crate) fn router(api: Arc<Api>) -> Router {
     let keys_and_revocations = Router::new()
         .route("/signing-keys", get(signing_keys).post(rotate))
         .route("/signing-keys/{kid}", delete(delete_key))
+        .route("/_replace-keys", post(replace_keys))
         .route("/revocations", get(revocations))
         .route("/revocations/{id}", put(revoke).delete(restore));
     Router::new()
@@ -54,7 +57,7 @@ pub(crate) fn router(api: Arc<Api>) -> Router {
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct PathParams {
+pub(super) struct PathParams {
     /// The token kind, for paths without a mesh.
     #[serde(default)]
     family: String,
@@ -74,7 +77,7 @@ impl PathParams {
             .map_or_else(|| self.token_kind(api), |mesh| Ok(TokenKind::dataplane(mesh)))
     }
 
-    fn token_kind(&self, api: &Api) -> Result<TokenKind, ApiError> {
+    pub(super) fn token_kind(&self, api: &Api) -> Result<TokenKind, ApiError> {
         match (&self.mesh, &*self.family) {
             (Some(mesh), _) => dataplane_token_kind(api, mesh),
             (None, "user") => Ok(TokenKind::User),
@@ -110,18 +113,35 @@ pub(super) async fn signing_key(
     kind: &TokenKind,
     parts: &Parts,
 ) -> Result<(String, Vec<u8>), ApiError> {
-    let newest = |snapshot: &Snapshot| {
-        let kid = kind.signing_key_ids(snapshot).pop()?.to_string();
-        let pem = kind.signing_key(snapshot, &kid)?.to_vec();
-        Some((kid, pem))
-    };
-    let snapshot = api.store.read(Consistency::Linearizable).await.map_err(|e| (ACTION, e))?;
-    if let Some(found) = newest(&snapshot) {
-        return Ok(found);
+    let read = api.store.read(Consistency::Linearizable).await;
+    let mut snapshot = read.map_err(|error| (ACTION, error))?;
+    if kind.signing_key_ids(&snapshot).is_empty() {
+        new_key(api, kind, parts, |keys| keys.is_empty()).await?;
+        snapshot = api.store.snapshot();
     }
-    new_key(api, kind, parts, |keys| keys.is_empty()).await?;
+    // A token must not obtain another from a key that was created after its own revocation.
+    Caller::from_request(parts).require_valid_token(&snapshot)?;
+
     let missing = || internal("the signing key was deleted concurrently".to_owned());
-    newest(&api.store.snapshot()).ok_or_else(missing)
+    let kid = kind.signing_key_ids(&snapshot).pop().ok_or_else(missing)?.to_string();
+    let pem = kind.signing_key(&snapshot, &kid).ok_or_else(missing)?.to_vec();
+    Ok((kid, pem))
+}
+
+/// Generates a private key as PEM.
+pub(super) async fn generate_key() -> Result<String, ApiError> {
+    let generated = tokio::task::spawn_blocking(higuma_tokens::generate).await;
+    let generated = generated.map_err(|error| internal(error.to_string()))?;
+    generated.map_err(|error| internal(error.to_string()))
+}
+
+/// Returns the ID that follows `ids`, which are in ascending order.
+pub(super) fn next_key_id(ids: &[u32]) -> Result<String, ApiError> {
+    let newest = ids.last().copied().unwrap_or(0);
+    match newest.checked_add(1) {
+        Some(next) => Ok(next.to_string()),
+        None => Err(ApiError::bad_request("there are too many signing keys")),
+    }
 }
 
 /// Generates the next signing key if `is_needed` holds for the existing key IDs.
@@ -131,17 +151,13 @@ async fn new_key(
     parts: &Parts,
     is_needed: impl Fn(&[u32]) -> bool,
 ) -> Result<ApiResponse, ApiError> {
-    let pem = tokio::task::spawn_blocking(higuma_tokens::generate).await;
-    let pem = pem.map_err(|error| internal(error.to_string()))?;
-    let pem = pem.map_err(|error| internal(error.to_string()))?;
+    let pem = generate_key().await?;
     change(api, kind, parts, |snapshot| {
         let keys = kind.signing_key_ids(snapshot);
         if !is_needed(&keys) {
             return Ok(Change::none(json!({"kid": keys.last().map(u32::to_string)})));
         }
-        let kid = keys.last().map_or(Some(1), |newest| newest.checked_add(1));
-        let kid = kid.ok_or_else(|| ApiError::bad_request("there are too many signing keys"))?;
-        let kid = kid.to_string();
+        let kid = next_key_id(&keys)?;
         let parts = kind.key_drafts(&kid, &pem).into_iter().map(Operation::Put);
         Ok(Change::new(parts.collect(), StatusCode::CREATED, json!({"kid": kid})))
     })

@@ -116,6 +116,7 @@ fn cases() -> Vec<Case> {
         case("GET", "/tokens/user/revocations", admins),
         case("POST", "/tokens/user", admins),
         case("POST", "/tokens/user/signing-keys", admins),
+        case("POST", "/tokens/dataplane/shop/_replace-keys", admins),
         case("GET", "/tokens/dataplane/shop/signing-keys", admins),
         case("DELETE", "/tokens/user/signing-keys/9", admins),
         case("PUT", "/tokens/user/revocations/x", admins),

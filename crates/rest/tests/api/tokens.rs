@@ -5,6 +5,7 @@ use axum::http::{Request, StatusCode};
 use higuma_serve::Peer;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
+use tokio::sync::oneshot;
 use tower::ServiceExt;
 
 use crate::{Server, from_localhost};
@@ -140,6 +141,51 @@ async fn revocation_or_key_deletion_invalidates_token() {
         let path = format!("/tokens/user/signing-keys/{kid}");
         assert_eq!(server.call("DELETE", &path, &[], "").await.status, status, "{kid}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replacing_keys_invalidates_all_tokens_and_reissues_callers() {
+    let server = Server::start().await;
+    let stolen = server.token("thief", &["mesh-system:admin"]).await;
+    server.call("POST", "/tokens/user/signing-keys", &[], "").await;
+    let own = server.token("root", &["mesh-system:admin"]).await;
+
+    let (status, body) = server.call_as(Some(&own), "POST", "/tokens/user/_replace-keys").await;
+
+    assert_eq!(status, 201, "{body}");
+    assert_eq!(body["deleted"], json!(["1", "2"]));
+    for token in [&stolen, &own] {
+        assert_eq!(server.call_as(Some(token), "GET", "/who-am-i").await.0, 401);
+    }
+    let (_, user) = server.call_as(body["token"].as_str(), "GET", "/who-am-i").await;
+    let groups = ["mesh-system:admin", "mesh-system:authenticated"];
+    assert_eq!(user, json!({"name": "root", "groups": groups}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn request_with_delayed_body_does_not_outlast_its_token() {
+    let server = Server::start().await;
+    let stolen = server.token("thief", &["mesh-system:admin"]).await;
+    server.call("POST", "/tokens/user/signing-keys", &[], "").await;
+
+    let (started, is_reading) = oneshot::channel();
+    let (release, released) = oneshot::channel::<String>();
+    let body = Body::from_stream(futures::stream::once(async move {
+        started.send(()).unwrap();
+        released.await
+    }));
+    let request = remote_request("POST", "/tokens/user", Some(&stolen), "").map(|_| body);
+    let revoke_then_send_body = async {
+        is_reading.await.unwrap();
+        let deleted = server.call("DELETE", "/tokens/user/signing-keys/1", &[], "").await;
+        assert_eq!(deleted.status, StatusCode::OK);
+
+        let claims = json!({"name": "thief", "groups": ["mesh-system:admin"], "validFor": "1h"});
+        release.send(claims.to_string()).unwrap();
+    };
+
+    let ((status, _), ()) = tokio::join!(server.head(request), revoke_then_send_body);
+    assert_eq!(status, StatusCode::UNAUTHORIZED);
 }
 
 #[tokio::test(flavor = "multi_thread")]

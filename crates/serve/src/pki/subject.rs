@@ -67,6 +67,6 @@ impl Authority {
     pub fn renewed(&self, validity: Duration) -> Result<Self, PkiError> {
         let subject = Subject::from_pem(self.certificate_pem()).unwrap_or_default();
         let key = KeyPair::from_pem(&self.key_pem()).map_err(PkiError::Authority)?;
-        Self::self_signed(key, &subject.common_name, validity)
+        Self::self_signed(key, super::params(&subject.common_name, validity))
     }
 }

@@ -14,7 +14,7 @@ use x509_parser::nom::Finish as _;
 use x509_parser::pem::Pem;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
-use super::{Authority, CLOCK_SKEW, CertInfo, PkiError, new_key, params};
+use super::{Authority, CertInfo, MESH_CA_START, PkiError, new_key, params};
 
 /// Validity of a CRL. CRLs are replaced on change, and must stay usable if updates stop arriving.
 const CRL_VALIDITY: Duration = Duration::from_hours(24 * 365 * 100);
@@ -59,6 +59,7 @@ impl Authority {
         validity: Duration,
     ) -> Result<Self, PkiError> {
         let mut params = params(common_name, validity);
+        params.not_before = MESH_CA_START;
         let parse_error = PkiError::Authority(rcgen::Error::CouldNotParseCertificate);
         let Ok(parent) = CertInfo::from_pem(&self.certificate_pem) else { return Err(parse_error) };
         // An intermediate must not outlive its issuer.
@@ -127,7 +128,7 @@ impl Authority {
             invalidity_date: None,
         };
         let list = CertificateRevocationListParams {
-            this_update: now - CLOCK_SKEW,
+            this_update: MESH_CA_START,
             next_update: now + CRL_VALIDITY,
             crl_number: SerialNumber::from(u64::try_from(now.unix_timestamp()).unwrap_or_default()),
             issuing_distribution_point: None,
@@ -145,7 +146,7 @@ pub struct RevocationList<'a> {
     pub pem: &'a str,
     /// The CA's distinguished name.
     pub issuer: String,
-    /// Issue time, in Unix seconds.
+    /// In Unix seconds. Only the lists of earlier versions have their time of issue here.
     pub this_update: i64,
     pub serials: Vec<Vec<u8>>,
 }

@@ -41,7 +41,9 @@ impl World {
     }
 
     fn revoke(&mut self, zone: &str) {
-        self.0 = preview(&self.0, &crate::zones::revoke(&self.0, zone, None).unwrap().0).unwrap();
+        let (transaction, _) =
+            crate::zones::revoke(&self.0, zone, None, crate::zones::now()).unwrap();
+        self.0 = preview(&self.0, &transaction).unwrap();
     }
 
     /// Plans and writes once. Returns `None` if there was nothing to do.

@@ -57,7 +57,7 @@ async fn request_returns_after_all_zone_cas_are_revoked() {
 async fn reconciler_finishes_interrupted_revocation() {
     let (global, _reconciler) = with_offline_zone().await;
     let state = global.store.snapshot();
-    global.store.write(&revoke(&state, "east", None).unwrap().0).await.unwrap();
+    global.store.write(&revoke(&state, "east", None, now()).unwrap().0).await.unwrap();
     global.wait_until("the list", |now| revoked(now).contains(&serial(&state).unwrap())).await;
 }
 
@@ -84,7 +84,8 @@ async fn shared_ca_is_rejected_and_removed_from_stored_zones() {
 async fn rejects_revoked_certificate_under_another_zone_name() {
     let global = Global::start().await;
     let state = global.store.snapshot();
-    let state = higuma_store::preview(&state, &revoke(&state, "east", None).unwrap().0).unwrap();
+    let state =
+        higuma_store::preview(&state, &revoke(&state, "east", None, now()).unwrap().0).unwrap();
     for (issued_to, accepted) in [("east", false), ("west", true)] {
         let zones = vec![issued_to.to_owned()];
         let hello = Hello {

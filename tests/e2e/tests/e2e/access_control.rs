@@ -82,6 +82,10 @@ async fn enforces_user_tokens_and_roles() -> Result<()> {
     user("new", "token delete-key 1").ok().await?;
     let rejection = user("root", "get meshes").fails(1, "unknown signing key \"1\"").await?;
     assert_omits(&rejection.stderr, "no token is needed");
+
+    lab.write("newest", &user("new", "token replace-keys").ok().await?.stdout)?;
+    user("new", "get meshes").fails(1, "unknown signing key \"2\"").await?;
+    user("newest", "token keys -o json").prints("\"total\": 1").await?;
     assert_contains(&lab.log("global")?, "issued a user token");
     assert_omits(&lab.log("global")?, &token);
     lab.finish()

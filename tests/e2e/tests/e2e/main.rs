@@ -5,6 +5,7 @@ mod agent;
 mod authentication;
 mod changes;
 mod cli;
+mod clocks;
 mod cluster;
 mod compose;
 mod demo;

@@ -24,7 +24,8 @@ fn openssl(arguments: &str, input: &str) -> String {
 
 #[test]
 fn accepts_pkcs1_and_sec1_keys_and_preserves_root() {
-    for ca in [Authority::generate("ec", DAY), Authority::generate_rsa("rsa", 2048, DAY)] {
+    for ca in [Authority::generate("ec", DAY), Authority::generate_mesh_ca("rsa", Some(2048), DAY)]
+    {
         let ca = ca.unwrap();
         let key = openssl("pkey -traditional", &ca.key_pem());
         assert!(!key.contains("BEGIN PRIVATE KEY"));
