@@ -76,11 +76,7 @@ pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
         ),
         ("clocks", "the clocks of all control planes agree", clocks),
         ("zones", "every zone is online and in sync", zones(api, &propagation, health)),
-        (
-            "ingresses",
-            "every zone with proxies can be called from the others",
-            ingresses(api, &state),
-        ),
+        ("ingresses", "every zone with proxies has a connected ingress", ingresses(api, &state)),
         (
             "versions",
             "all components run the same version",

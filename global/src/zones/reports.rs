@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use higuma_api::progress::{Laggard, Notice, ReplicaProgress, ZoneProgress};
 use higuma_api::query::{Query, Reply};
 use higuma_kds::ZoneQueries;
+use higuma_kds::batch::parse_cluster;
 use higuma_kds::inbox::{CredentialNotice, ZoneReport};
 use higuma_kds::wire::Direction;
 use higuma_model::{Key, Kind, Snapshot};
@@ -49,8 +50,7 @@ impl Reports {
     pub(super) fn record(&self, report: ZoneReport) {
         let snapshot = self.store.snapshot();
         let known = snapshot.get(&Key::new(Kind::Zone, "", &report.zone)).is_some();
-        let same_cluster =
-            report.received == 0 || report.cluster_id == snapshot.cluster().to_string();
+        let same_cluster = is_in_history(&snapshot, &report);
         if !known || !same_cluster {
             tracing::debug!(zone = report.zone, known, same_cluster, "ignoring zone report");
             return;
@@ -194,6 +194,16 @@ impl Progress for Reports {
         };
         Some(ProxyProgress { version, up_to_date, reason })
     }
+}
+
+/// Returns whether the report's versions are those of this cluster. After a restore, a zone names the
+/// previous cluster until it receives a change.
+fn is_in_history(snapshot: &Snapshot, report: &ZoneReport) -> bool {
+    if report.received == 0 || report.cluster_id == snapshot.cluster().to_string() {
+        return true;
+    }
+    let predecessor = parse_cluster(&report.cluster_id).and_then(|id| snapshot.predecessor(id));
+    predecessor.is_some_and(|predecessor| report.received <= predecessor.version)
 }
 
 fn lists_all_laggards(report: &ZoneReport) -> bool {

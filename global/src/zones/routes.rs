@@ -31,6 +31,9 @@ use serde_json::{Value, json};
 use super::{ZoneRegistry, drain, request_id, revocations, verify};
 use crate::zone_cas::{self, IssueError, ReconcileError};
 
+/// The largest difference between clocks at which a zone can be revoked.
+const MAX_SKEW_SECONDS: u64 = 60;
+
 /// Maximum number of resources listed in a response. The rest are only counted.
 const MAX_LISTED: usize = 200;
 
@@ -163,6 +166,7 @@ async fn revoke(
         }
     };
     let revoked_at = revocation_time(&body["clientTime"], super::now())?;
+    require_agreeing_clocks(&registry.store).await?;
     let read = registry.store.read(Consistency::Linearizable).await;
     let snapshot = read.map_err(|error| (action, error))?;
     if snapshot.cluster_version() < ClusterVersion::ZONE_CAS {
@@ -199,8 +203,6 @@ async fn revoke(
 /// If the two differ much, one is wrong. The earlier would then miss certificates, and the later
 /// would also revoke their replacements.
 fn revocation_time(client_time: &Value, now: Timestamp) -> Result<Timestamp, ApiError> {
-    const MAX_SKEW_SECONDS: u64 = 60;
-
     if client_time.is_null() {
         return Ok(now);
     }
@@ -210,14 +212,38 @@ fn revocation_time(client_time: &Value, now: Timestamp) -> Result<Timestamp, Api
 
     let skew_seconds = client_time.abs_diff(now.0) / 1000;
     if skew_seconds > MAX_SKEW_SECONDS {
-        let reason = format!(
-            "nothing was revoked: certificates are revoked by their time of issue, and the clocks \
-             of this node and the client differ by {skew_seconds} s. Correct the wrong clock, or \
-             use another node or client; `higuma check` compares the nodes' clocks"
-        );
-        return Err(ApiError::new(StatusCode::CONFLICT, "Clock skew", reason));
+        return Err(clock_skew(&format!("from the client's by {skew_seconds} s")));
     }
     Ok(now.max(Timestamp(client_time)))
+}
+
+/// Fails unless most of the members that respond agree with this node's clock. A client on this
+/// node's host shares that clock, so it cannot reveal a wrong one.
+async fn require_agreeing_clocks(store: &Store) -> Result<(), ApiError> {
+    let max_skew_ms = MAX_SKEW_SECONDS.cast_signed() * 1000;
+    let earliest = super::now().0 - max_skew_ms;
+    let times = store.cluster().await.wall_times();
+    let latest = super::now().0 + max_skew_ms;
+
+    let mut differing = Vec::new();
+    for (id, time) in &times {
+        if !(earliest..=latest).contains(&time.0) {
+            differing.push(format!("node {id}"));
+        }
+    }
+    if differing.is_empty() || 2 * differing.len() < times.len() {
+        return Ok(());
+    }
+    Err(clock_skew(&format!("from that of {}", differing.join(" and "))))
+}
+
+fn clock_skew(difference: &str) -> ApiError {
+    let reason = format!(
+        "nothing was revoked: certificates are revoked by their time of issue, and this node's \
+         clock differs {difference}. Correct the wrong clock, or use another node or client; \
+         `higuma check` compares the nodes' clocks"
+    );
+    ApiError::new(StatusCode::CONFLICT, "Clock skew", reason)
 }
 
 /// Checks for a lowercase hexadecimal serial number of at most 20 bytes (RFC 5280).

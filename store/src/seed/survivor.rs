@@ -24,7 +24,8 @@ pub enum SurvivorError {
     NoData { path: PathBuf },
     #[error(
         "{} belongs to a zone that syncs from a global control plane, and only a global \
-         cluster can be recovered this way. Start the zone normally",
+         cluster can be recovered this way. Start the zone's other replicas, or if they are lost, \
+         start with empty data directories and run `higuma zone replace`",
         path.display()
     )]
     Zone { path: PathBuf },

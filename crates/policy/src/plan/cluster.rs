@@ -92,7 +92,10 @@ impl OutlierDetection {
     /// The default between proxies. Error responses never count, because behind an ingress they may come
     /// from any instance. A dead ingress delays a client by about two seconds.
     pub const CONNECTION_FAILURES: Self = Self {
-        interval: Duration::from_millis(500),
+        // Envoy shortens a host's next ejection for each interval in which it is not ejected. The
+        // interval must therefore outlast a connect timeout, or a host that drops packets would
+        // return every five seconds.
+        interval: CONNECT_TIMEOUT.saturating_add(Duration::from_secs(2)),
         base_ejection: Duration::from_secs(5),
         max_ejection: Duration::from_secs(30),
         max_percent: 100,

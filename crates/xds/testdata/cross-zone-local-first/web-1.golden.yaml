@@ -24,7 +24,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -102,7 +102,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -214,7 +214,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -291,7 +291,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true

@@ -26,7 +26,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -104,7 +104,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true

@@ -25,7 +25,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -61,7 +61,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -97,7 +97,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -133,7 +133,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -169,7 +169,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -205,7 +205,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -241,7 +241,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -277,7 +277,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -313,7 +313,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -349,7 +349,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -385,7 +385,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -421,7 +421,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -457,7 +457,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true

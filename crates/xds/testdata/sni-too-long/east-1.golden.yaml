@@ -27,7 +27,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -63,7 +63,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -100,7 +100,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -137,7 +137,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -174,7 +174,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -211,7 +211,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -247,7 +247,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -283,7 +283,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -319,7 +319,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -355,7 +355,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -391,7 +391,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true

@@ -27,7 +27,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -63,7 +63,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -99,7 +99,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -135,7 +135,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -171,7 +171,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -207,7 +207,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -243,7 +243,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
@@ -279,7 +279,7 @@ clusters:
       enforcingConsecutiveLocalOriginFailure: 100
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 0.500s
+      interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true

@@ -107,3 +107,23 @@ async fn zone_revocation_allows_for_clock_skew() -> Result<()> {
     wait_zone(&lab, "east", "Online").await?;
     lab.finish()
 }
+
+#[tokio::test]
+async fn host_with_wrong_clock_cannot_revoke_zone() -> Result<()> {
+    require!(Binary("faketime"));
+    let lab = start(Topology::new().globals(3).zone("east", 1), &["global-2"]).await?;
+    wait_zone(&lab, "east", "Online").await?;
+
+    for seconds in [-1_500, 2 * HOUR] {
+        lab.set_clock_offset("global-2", seconds)?;
+        let revoke = lab
+            .cli_at("global-2", "zone revoke east")
+            .env("LD_PRELOAD", faketime_library()?)
+            .env("FAKETIME", format!("{seconds:+}"))
+            .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        revoke.fails(1, "clock differs from that of node").await?;
+    }
+
+    lab.cli_at("global-1", "zone revoke east").ok().await?;
+    lab.finish()
+}

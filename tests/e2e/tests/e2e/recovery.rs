@@ -177,6 +177,7 @@ async fn global_recovers_from_backup_or_last_survivor() -> Result<()> {
     restore().await?;
     assert_ne!(backup["cluster"], cluster_id().await?);
     wait_zones(&lab, "Online").await?;
+    lab.cli("wait --for zones").ok().await?;
     apply(&lab, &allow("second", "*"), "").ok().await?;
     wait_policies(&lab, &["allow-all", "second"]).await?;
     wait_zones(&lab, "Online").await?;
@@ -204,6 +205,7 @@ async fn global_recovers_from_backup_or_last_survivor() -> Result<()> {
     force_new("")?.fails(1, NO_TERMINAL).await?;
     force_new("--yes")?.prints("will be lost").await?;
     lab.start("global").await?;
+    eventually("the zones report", || lab.cli("wait --for zones").ok()).await?;
     eventually("a write succeeds", || apply(&lab, &allow("fourth", "*"), "").ok()).await?;
     wait_policies(&lab, &["allow-all", "fourth", "third"]).await?;
     wait_zones(&lab, "Online").await?;
