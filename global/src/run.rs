@@ -85,6 +85,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
 
     tasks.spawn("divergence", divergence::monitor(store.clone(), metrics.clone(), tasks.token()));
     let zone_registry = serve_zones(&store, &args, &metrics, (kds, transport), &mut tasks);
+    zone_registry.reports.share_credentials(&credentials);
     tasks.spawn("readiness", track_readiness(zone_registry.clone(), ready.clone(), tasks.token()));
     let api = Arc::new(Api {
         store: store.clone(),

@@ -199,7 +199,7 @@ async fn health(zone: &Zone) -> ZoneHealth {
         health.replica_times.insert(id, time.0);
     }
     for (id, member) in cluster.health.members {
-        if let Some(problem) = member.problem {
+        if let Some(problem) = member.describe_problem() {
             health.replica_problems.insert(id, problem);
         }
     }

@@ -42,9 +42,20 @@ pub struct MemberHealth {
     pub synced_index: Option<u64>,
     /// The reason why the member cannot help to commit a write.
     pub problem: Option<String>,
-    /// The members that respond to the leader, but that this member cannot reach, or only with small
-    /// packets.
+    /// The members that respond to the leader, but that this member cannot reach, or not with new
+    /// connections or large packets.
     pub unreachable_peers: Vec<NodeId>,
+}
+
+impl MemberHealth {
+    /// Returns why the member cannot help to commit a write or to elect a leader, if so.
+    pub fn describe_problem(&self) -> Option<String> {
+        if self.problem.is_some() || self.unreachable_peers.is_empty() {
+            return self.problem.clone();
+        }
+        let peers: Vec<_> = self.unreachable_peers.iter().map(|id| format!("node {id}")).collect();
+        Some(format!("it cannot reach {}", peers.join(", ")))
+    }
 }
 
 impl ClusterHealth {

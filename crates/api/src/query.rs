@@ -144,7 +144,7 @@ messages! {
         pub fenced: Option<String>,
         /// The error of a test write, if it failed.
         pub write_error: Option<String>,
-        /// By replica ID, the reason why that replica cannot help to commit a write.
+        /// By replica ID, the reason why that replica cannot help to commit a write or to elect a leader.
         pub replica_problems: BTreeMap<u64, String>,
         /// By replica ID, the time on that replica's clock, in Unix milliseconds.
         pub replica_times: BTreeMap<u64, i64>,

@@ -127,12 +127,6 @@ fn member(cluster: &higuma_store::Cluster, member: &higuma_store::Member) -> Mem
     let error = member.state.as_ref().err().map(ToString::to_string);
 
     let health = cluster.health.members.get(&member.id).cloned().unwrap_or_default();
-    let mut problem = health.problem;
-    if problem.is_none() && !health.unreachable_peers.is_empty() {
-        let peers: Vec<_> =
-            health.unreachable_peers.iter().map(|id| format!("node {id}")).collect();
-        problem = Some(format!("it cannot reach {}", peers.join(", ")));
-    }
     Member {
         id: member.id,
         address: member.address.clone(),
@@ -142,7 +136,7 @@ fn member(cluster: &higuma_store::Cluster, member: &higuma_store::Member) -> Mem
         error,
         round_trip_ms: health.round_trip.map(milliseconds),
         sync_ms: health.sync_time.map(milliseconds),
-        problem,
+        problem: health.describe_problem(),
     }
 }
 

@@ -154,6 +154,11 @@ impl Credentials {
             .collect()
     }
 
+    /// Returns a warning for each TLS file that has expired or expires soon.
+    pub fn file_warnings(&self) -> Vec<String> {
+        self.files().iter().filter_map(|file| file.warning(now())).collect()
+    }
+
     pub(crate) fn record(&self, caller: &Caller) {
         let Some(token) = caller.token() else { return };
         let mut users = self.users();
@@ -245,7 +250,16 @@ pub(crate) fn notices(api: &Api, caller: &Caller) -> Vec<Notice> {
         zones.iter().flat_map(|zone| api.progress.credential_notices(zone)).collect();
     // A zone's own files are part of its report.
     if api.role.zone().is_none() {
-        items.extend(api.credentials.files().iter().filter_map(|file| notice("", file)));
+        let mut by_node = api.progress.peer_credential_warnings();
+        by_node.insert(api.store.node(), api.credentials.file_warnings());
+        for (node, warnings) in by_node {
+            for warning in warnings {
+                items.push(Notice {
+                    message: format!("node {node}: {warning}"),
+                    ..Notice::default()
+                });
+            }
+        }
     }
     for mesh in snapshot.of_kind(Kind::Mesh) {
         let cas = authorities(&snapshot, &mesh.key, &zones);

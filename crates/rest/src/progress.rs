@@ -3,7 +3,7 @@
 //! The node that holds a stream keeps its progress in memory, because storing an acknowledgment
 //! would create another version to acknowledge. Global nodes query each other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::extract::State;
 use futures::future::{self, BoxFuture, FutureExt as _};
@@ -39,6 +39,11 @@ pub trait Progress: Send + Sync {
     /// Returns the expiring and rejected credentials that a zone reported.
     fn credential_notices(&self, _zone: &str) -> Vec<Notice> {
         Vec::new()
+    }
+
+    /// Returns the warnings about the TLS files of the other global nodes, by node ID.
+    fn peer_credential_warnings(&self) -> BTreeMap<u64, Vec<String>> {
+        BTreeMap::new()
     }
 
     /// Returns the credentials that proxies use at this node.

@@ -2,10 +2,11 @@
 //! requests about it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use higuma_kds::inbox::{KnownZone, KnownZones, Verify, ZoneReport};
+use higuma_rest::expiry::Credentials;
 use prost::Message as _;
 use prost::bytes::Bytes;
 use tokio::sync::watch;
@@ -39,6 +40,8 @@ pub(super) struct LocalZones {
     pub(super) streams: Streams,
     /// The latest report of each zone.
     pub(super) reports: Arc<watch::Sender<BTreeMap<String, ReceivedReport>>>,
+    /// This node's TLS files, whose expiry it reports along with its zones.
+    pub(super) credentials: Arc<OnceLock<Credentials>>,
 }
 
 impl ReceivedReport {
@@ -101,7 +104,9 @@ impl LocalZones {
             KnownZone { verified, ..to_proto(&zone, self.get(&zone)) }
         });
         let zones = zones.collect();
-        KnownZones { zones }.encode_to_vec().into()
+        let credential_warnings =
+            self.credentials.get().map(Credentials::file_warnings).unwrap_or_default();
+        KnownZones { zones, credential_warnings }.encode_to_vec().into()
     }
 }
 
@@ -125,6 +130,17 @@ fn to_proto(zone: &str, state: Option<ZoneState>) -> KnownZone {
 pub(super) fn connected_zones(replies: impl IntoIterator<Item = Bytes>) -> BTreeSet<String> {
     let replies = replies.into_iter().filter_map(|replies| KnownZones::decode(replies).ok());
     replies.flat_map(|replies| replies.zones).filter_map(|zone| Some(zone.report?.zone)).collect()
+}
+
+/// Returns the warnings about each replying node's TLS files.
+pub(super) fn credential_warnings(replies: &BTreeMap<u64, Bytes>) -> BTreeMap<u64, Vec<String>> {
+    let mut warnings = BTreeMap::new();
+    for (node, reply) in replies {
+        if let Ok(reply) = KnownZones::decode(reply.clone()) {
+            warnings.insert(*node, reply.credential_warnings);
+        }
+    }
+    warnings
 }
 
 /// Merges the peers' replies into the newest state of each zone.
@@ -185,7 +201,9 @@ mod tests {
     #[test]
     fn newest_report_wins() {
         let encode = |state: ZoneState| -> Bytes {
-            KnownZones { zones: vec![to_proto("east", Some(state))] }.encode_to_vec().into()
+            KnownZones { zones: vec![to_proto("east", Some(state))], ..KnownZones::default() }
+                .encode_to_vec()
+                .into()
         };
         let version = |replies: [Bytes; 2]| match merge_states(replies).remove("east") {
             Some(ZoneState::Reported(reported)) => reported.report.version,
@@ -209,7 +227,8 @@ mod tests {
             merge_states([Bytes::from_static(b"\xff"), Bytes::new()]).is_empty(),
             "replies from older binaries are ignored"
         );
-        let silent = KnownZones { zones: vec![to_proto("east", None)] }.encode_to_vec();
+        let silent = KnownZones { zones: vec![to_proto("east", None)], ..KnownZones::default() }
+            .encode_to_vec();
         assert!(merge_states([silent.clone().into()]).is_empty(), "no report yet");
         assert_eq!(
             connected_zones([silent.into()]),

@@ -13,13 +13,16 @@ use higuma_kds::batch::parse_cluster;
 use higuma_kds::inbox::{CredentialNotice, ZoneReport};
 use higuma_kds::wire::Direction;
 use higuma_model::{Key, Kind, Snapshot};
+use higuma_rest::expiry::Credentials;
 use higuma_rest::{Progress, ProxyProgress};
 use higuma_store::Store;
 use prost::bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::peers::{LocalZones, MAX_REPORT_AGE, ReceivedReport, ZoneState, merge_states};
+use super::peers::{
+    LocalZones, MAX_REPORT_AGE, ReceivedReport, ZoneState, credential_warnings, merge_states,
+};
 use super::query;
 use super::streams::Streams;
 
@@ -33,17 +36,23 @@ pub(crate) struct Reports {
     local: LocalZones,
     pub(super) queries: ZoneQueries,
     remote: Arc<watch::Sender<BTreeMap<String, ZoneState>>>,
+    peer_warnings: Arc<watch::Sender<BTreeMap<u64, Vec<String>>>>,
 }
 
 impl Reports {
     pub(super) fn new(store: Store, streams: Streams) -> Self {
-        let local = LocalZones { streams, reports: Arc::default() };
+        let local = LocalZones { streams, reports: Arc::default(), credentials: Arc::default() };
         // Capture only the local state. Capturing `Self` would create a reference cycle with the
         // store.
         let handler = local.clone();
         store.set_query_handler(move |query| handler.handle_query(query));
         let queries = query::serve_peers(&store);
-        Self { store, local, queries, remote: Arc::default() }
+        Self { store, local, queries, remote: Arc::default(), peer_warnings: Arc::default() }
+    }
+
+    /// Reports the expiry of this node's TLS files to its peers from now on.
+    pub(crate) fn share_credentials(&self, credentials: &Credentials) {
+        self.local.credentials.get_or_init(|| credentials.clone());
     }
 
     /// Records a report, unless the zone is unknown or its versions belong to another cluster.
@@ -98,6 +107,7 @@ impl Progress for Reports {
     fn refresh(&self) -> BoxFuture<'_, ()> {
         async {
             let replies = self.store.query_peers(Bytes::new()).await;
+            self.peer_warnings.send_replace(credential_warnings(&replies));
             self.remote.send_replace(merge_states(replies.into_values()));
         }
         .boxed()
@@ -148,6 +158,10 @@ impl Progress for Reports {
             fenced: None,
             updates: (report.updates, report.updated_ms),
         })
+    }
+
+    fn peer_credential_warnings(&self) -> BTreeMap<u64, Vec<String>> {
+        self.peer_warnings.borrow().clone()
     }
 
     fn credential_notices(&self, zone: &str) -> Vec<Notice> {

@@ -159,7 +159,8 @@ impl RaftNode {
         for (id, member) in &mut members {
             member.unreachable_peers.retain(|peer| settled.contains(id) && settled.contains(peer));
             if behind_black_hole.contains(id) {
-                let problem = "large packets from the leader do not reach it: check the path MTU";
+                let problem = "new connections or large packets from the leader do not reach it: \
+                               check the certificates, the firewall and the path MTU";
                 member.problem = Some(problem.to_owned());
             }
             if low_disks.contains(id) {

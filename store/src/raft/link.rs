@@ -52,7 +52,6 @@ impl Links {
             address: address.to_owned(),
             control: self.transport.client(id, address, Some(self.cluster))?,
             bulk: self.transport.client(id, address, Some(self.cluster))?,
-            mtu_probe: self.transport.client(id, address, Some(self.cluster))?,
             heartbeat_permits: Arc::new(Semaphore::new(MAX_PENDING_HEARTBEATS)),
             observed: Mutex::default(),
         });
@@ -67,13 +66,11 @@ impl Links {
 
 /// Separate connections to one peer, so that small messages never queue behind large ones.
 pub(crate) struct Link {
-    address: String,
+    pub(super) address: String,
     /// Carries votes, heartbeats, and requests for the status or a read index.
     pub(super) control: Client,
     /// Carries entries, forwarded writes and the control plane's queries.
     pub(super) bulk: Client,
-    /// Carries only large probes, because a lost one stalls its connection.
-    pub(super) mtu_probe: Client,
     pub(super) heartbeat_permits: Arc<Semaphore>,
     pub(super) observed: Mutex<Observations>,
 }
@@ -138,10 +135,10 @@ pub(super) struct Observations {
     pub(super) is_disk_low: bool,
     /// The members that the peer cannot reach.
     pub(super) unreachable: Vec<NodeId>,
-    /// The members that only small packets from the peer reach.
+    /// The members that respond to the peer, but that its connection probes do not reach.
     pub(super) behind_black_hole: Vec<NodeId>,
-    /// Consecutive large probes that failed while the peer answered small ones.
-    pub(super) failed_mtu_probes: u32,
+    /// Consecutive connection probes that failed while the peer answered other requests.
+    pub(super) failed_probes: u32,
     /// Since when the peer has reported that its requests, or its large ones, do not reach this node.
     pub(super) cannot_connect_since: Option<Instant>,
     /// The peer's term in its latest status.
@@ -177,7 +174,7 @@ impl Observations {
         self.error = Some(error.to_owned());
         self.reachable_since = None;
         self.cannot_connect_since = None;
-        self.failed_mtu_probes = 0;
+        self.failed_probes = 0;
     }
 
     /// Records a sync time from the wire, where 0 means that it is unknown.

@@ -147,7 +147,7 @@ impl Membership {
         observed.is_disk_low = reply.disk_low;
         observed.unreachable.clone_from(&reply.unreachable);
         observed.behind_black_hole.clone_from(&reply.behind_black_hole);
-        // If large packets do not reach other members either, another leader would be no better.
+        // If its probes do not reach other members either, another leader would be no better.
         if reply.unreachable.contains(&self.node) || reply.behind_black_hole == [self.node] {
             observed.cannot_connect_since.get_or_insert_with(Instant::now);
         } else {

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod config;
+mod connection_probe;
 pub(crate) mod disk_monitor;
 pub(crate) mod election;
 pub(crate) mod endpoint;
@@ -18,7 +19,6 @@ pub(crate) mod log_writer;
 pub(crate) mod membership;
 pub(crate) mod network;
 pub(crate) mod node;
-mod path_mtu;
 mod pipeline;
 pub(crate) mod read_index;
 mod reconfig;

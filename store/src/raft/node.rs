@@ -209,7 +209,7 @@ impl RaftNode {
     /// the node could no longer lead or notice that its leader has failed.
     pub(crate) async fn run_timers(node: Arc<OnceLock<Self>>, stop: CancellationToken) {
         let Some(node) = node.get() else { return };
-        let probes = future::join(node.run_probes(), node.run_mtu_probes());
+        let probes = future::join(node.run_probes(), node.run_connection_probes());
         let timers = future::join3(node.run_heartbeats(), node.elections.run(), probes);
         let timers = std::panic::AssertUnwindSafe(timers).catch_unwind();
         if stop.run_until_cancelled(timers).await.is_some() {

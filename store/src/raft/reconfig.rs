@@ -17,8 +17,10 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
+use tonic::Code;
 
 use super::admin::{AdminOutcome, not_a_member};
+use super::network::Client;
 use super::node::{ProposalResult, Raft, RaftNode};
 use super::read_index::ReadIndexError;
 use super::types::{LogId, MembershipConfig, NodeId, Peer, Types};
@@ -106,7 +108,7 @@ impl RaftNode {
                 "node {id} did not respond at {address}"
             )));
         };
-        prepared.map_err(AdminOutcome::Rejected)?;
+        prepared?;
 
         let peer = Peer { address: address.clone() };
         self.change_membership(Change::AddNodes(BTreeMap::from([(id, peer)])), &checked).await?;
@@ -116,7 +118,23 @@ impl RaftNode {
 
     /// Verifies that the node is reachable and waiting to join, and has it persist the cluster ID
     /// before it becomes a member.
-    async fn prepare_learner(&self, id: NodeId, address: &str) -> Result<(), String> {
+    async fn prepare_learner(&self, id: NodeId, address: &str) -> Result<(), AdminOutcome> {
+        let mut client = self.verify_learner(id, address).await.map_err(AdminOutcome::Rejected)?;
+
+        let request =
+            proto::FormRequest { from: self.node(), cluster: cluster_bytes(self.cluster) };
+        let Err(status) = client.form(request).await else { return Ok(()) };
+        let error = status.message();
+        if status.code() == Code::FailedPrecondition {
+            return Err(AdminOutcome::Rejected(format!(
+                "node {id} rejected the cluster ID: {error}"
+            )));
+        }
+        Err(AdminOutcome::Unavailable(format!("node {id} did not confirm the cluster ID: {error}")))
+    }
+
+    /// Returns a client for the node, if it is waiting to be added to this cluster.
+    async fn verify_learner(&self, id: NodeId, address: &str) -> Result<Client, String> {
         let hint =
             format!("start it there with an empty data directory, `--node-id {id}` and `--join`");
         let client = self.transport.client(id, address, None);
@@ -140,11 +158,7 @@ impl RaftNode {
         let supported =
             SupportedVersions::from_wire(hello.oldest_supported, hello.newest_supported);
         supported.check(self.cluster_version()).map_err(|reason| format!("node {id}: {reason}"))?;
-        let request = client.form(proto::FormRequest { from: self.node(), cluster: cluster_id });
-        match request.await {
-            Ok(_) => Ok(()),
-            Err(status) => Err(format!("node {id} rejected the cluster ID: {}", status.message())),
-        }
+        Ok(client)
     }
 
     /// Promotes a learner that has caught up to voter, optionally replacing another node.

@@ -371,6 +371,54 @@ async fn check_at_global_fails_while_zone_cannot_store_changes() -> Result<()> {
     lab.finish()
 }
 
+#[tokio::test]
+async fn check_at_global_fails_while_zone_followers_cannot_reach_each_other() -> Result<()> {
+    require!(Namespaces);
+    let topology = Topology::new().globals(1).zone("east", 3).manifests(&[&mesh("default")]);
+    let lab = Lab::namespaces(topology).await?;
+    lab.cli_at("east", "cluster transfer-leader --to 1").ok().await?;
+    eventually("the zone is in sync", || lab.cli("check").ok()).await?;
+
+    lab.partition("remote-east-2", "remote-east-3")?;
+    wait_for_failed_check(&lab, "replica 2 of zone east: it cannot reach node 3").await?;
+
+    lab.heal()?;
+    eventually("the zone recovers", || lab.cli("check").ok()).await?;
+    lab.finish()
+}
+
+/// Waits until `check` fails at the first global node, and prints `text`.
+async fn wait_for_failed_check(lab: &Lab, text: &str) -> Result<()> {
+    eventually(&format!("check reports {text:?}"), || async {
+        let output = lab.cli_at("global-1", "check").exits(1).await?;
+        ensure!(output.stdout.contains(text), "{output}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn check_reports_expiring_certificate_of_another_node() -> Result<()> {
+    require!(Binary("faketime"));
+    let lab = Lab::loopback(Topology::new().globals(3)).await?;
+    lab.cli("cluster transfer-leader --to 1").ok().await?;
+
+    // A certificate for one day, of which 30 seconds remain.
+    lab.cli("generate cluster-tls --cluster-name lab --out pki --renew --days 1 --nodes")
+        .args([format!("3={}", lab.address("global-3")?)])
+        .env("LD_PRELOAD", faketime_library()?)
+        .env("FAKETIME", "-86370")
+        .ok()
+        .await?;
+    let expiring = "node 3: the control plane certificate";
+    eventually("check warns", || lab.cli_at("global-1", "check").prints(expiring)).await?;
+
+    // The open connections keep working after the expiry, but node 3 could not open another.
+    wait_for_failed_check(&lab, "expired at").await?;
+    wait_for_failed_check(&lab, "the cluster tolerates 0 failures").await?;
+    lab.finish()
+}
+
 /// Sends a request with a user token and any idempotency key, and returns the status.
 async fn status_with_token(
     lab: &Lab,

@@ -26,7 +26,7 @@ pub(super) struct Notice {
     rejected: bool,
 }
 
-/// Queries every server, because each knows only its own TLS files. Older servers have no notices.
+/// Queries every server, because each knows only the user tokens that it has seen. Older servers have no notices.
 pub(super) async fn fetch(client: &Client, mesh: Option<&str>) -> BTreeSet<Notice> {
     let request = Request::get(&["_credentials"]);
     let requests =
