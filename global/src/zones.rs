@@ -29,7 +29,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use higuma_kds::batch::{Batch, MAX_VERDICTS};
 use higuma_kds::inbox::{
-    AdmissionError, Flow, Inbox, InboxError, StreamEvent, ZoneEvent, ZoneReport, Zones,
+    AdmissionError, Flow, GlobalNode, Inbox, InboxError, StreamEvent, ZoneEvent, ZoneReport, Zones,
 };
 use higuma_kds::{Hello, StreamState, ZoneQueries};
 use higuma_model::spec::Zone;
@@ -263,6 +263,11 @@ impl Zones for ZoneRegistry {
             return Ok(());
         }
         Err(denied(format!("the zone is disabled; apply Zone {zone} with `enabled: true`")))
+    }
+
+    fn node(&self) -> GlobalNode {
+        let members = u32::try_from(self.store.members().len()).unwrap_or(u32::MAX);
+        GlobalNode { id: self.store.node(), members }
     }
 
     async fn quorum_lost(&self) {

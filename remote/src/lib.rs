@@ -14,6 +14,7 @@
 
 mod data_dir;
 mod flags;
+mod global_access;
 mod leader;
 mod mutant;
 mod progress;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::future::{join_all, select_ok};
 use higuma_api::insight::Edge;
 use higuma_api::query::{
-    ProxyId, ProxyStatus, Query, QueryError, Reply, Versions, ZoneHealth, ZoneTraffic,
-    decode_reply, encode, parse,
+    GlobalAccess, ProxyId, ProxyStatus, Query, QueryError, Reply, Versions, ZoneHealth,
+    ZoneTraffic, decode_reply, encode, parse,
 };
 use higuma_kds::ClientState;
 use higuma_model::spec::Presence;
@@ -22,8 +22,8 @@ use tokio::time::{Instant, timeout};
 use crate::leader::global::GlobalSync;
 use crate::zone::Zone;
 
-/// The time that other replicas have to contribute to a reply. It is shorter than any query's timeout.
-const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The part of a query's timeout that is left after the other replicas have had their time.
+const REPLY_RESERVE: Duration = Duration::from_secs(1);
 /// Leaves room for escaping within the limit of a KDS message.
 const MAX_REPLY_BYTES: usize = 6 << 20;
 
@@ -83,6 +83,10 @@ pub(crate) async fn answer(zone: &Arc<Zone>, query: &Query) -> Reply {
             found.map_or(Err(QueryError::ProxyUnavailable), |(reply, _)| reply)
         }
         Query::Proxies(_) => Ok(encode(&gather::<Vec<ProxyStatus>>(zone, query).await?.concat())),
+        Query::GlobalAccess => {
+            let replicas = gather_by_node::<GlobalAccess>(zone, query).await?;
+            Ok(encode(&BTreeMap::from_iter(replicas)))
+        }
         Query::Versions => {
             let mut total = Versions::default();
             for Versions { agents, envoys } in gather(zone, query).await? {
@@ -155,8 +159,9 @@ async fn gather_by_node<T: DeserializeOwned>(
     zone: &Arc<Zone>,
     query: &Query,
 ) -> Result<Vec<(NodeId, T)>, QueryError> {
+    let peer_timeout = query.timeout().saturating_sub(REPLY_RESERVE);
     let others = peers(zone).into_iter().map(|peer| async move {
-        Some((peer, timeout(PEER_TIMEOUT, call_peer(zone, peer, query)).await.ok()?))
+        Some((peer, timeout(peer_timeout, call_peer(zone, peer, query)).await.ok()?))
     });
     let (own, others) = tokio::join!(answer_locally(zone, query), join_all(others));
     let others =
@@ -176,6 +181,11 @@ async fn answer_locally(zone: &Arc<Zone>, query: &Query) -> Reply {
         Query::ProbeGlobal => {
             let global = zone.global.get().ok_or(QueryError::Unsupported)?;
             Ok(encode(&global.can_sync(&zone.name).await))
+        }
+        Query::GlobalAccess => {
+            let global = zone.global.get().ok_or(QueryError::Unsupported)?;
+            let access = global.access(&zone.name).await;
+            Ok(encode(&access.map_err(|error| QueryError::Failed(error.to_string()))?))
         }
         _ => evaluate(zone, query).await,
     }
@@ -222,7 +232,11 @@ async fn evaluate(zone: &Arc<Zone>, query: &Query) -> Reply {
             }
             Query::Traffic(mesh) => encode(&zone.agents.traffic(&view.world, mesh)),
             Query::Versions => encode(&zone.agents.versions()),
-            Query::Agent(..) | Query::ZoneToken(..) | Query::Health | Query::ProbeGlobal => {
+            Query::Agent(..)
+            | Query::ZoneToken(..)
+            | Query::Health
+            | Query::ProbeGlobal
+            | Query::GlobalAccess => {
                 return Err(QueryError::Unsupported);
             }
         })

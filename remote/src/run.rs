@@ -32,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::data_dir;
 use crate::flags::{self, RunArgs};
+use crate::global_access::AccessCache;
 use crate::leader::global::{GlobalSync, SyncState};
 use crate::leader::{Leader, adopt};
 use crate::mutant::Mutant;
@@ -125,6 +126,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         mutant: mutant.and_then(Mutant::as_kds),
         sync_state: sync_state_tx,
         ready,
+        access: AccessCache::default(),
     };
     if args.global.is_empty() {
         tracing::info!("running standalone: meshes and policies are managed in this zone");

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::data_dir;
 use crate::flags::RunArgs;
+use crate::global_access::AccessCache;
 use crate::leader::Leader;
 use crate::leader::global::GlobalSync;
 use crate::replica::{ads, registrar};
@@ -55,6 +56,7 @@ pub async fn start(
         mutant,
         sync_state: watch::Sender::new(None),
         ready,
+        access: AccessCache::default(),
     };
     zone.global.get_or_init(|| global);
     tasks.spawn("leader", Leader { zone, leader_since: leader_since_tx }.run());

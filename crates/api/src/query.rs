@@ -59,6 +59,8 @@ messages! {
         Health,
         /// A `bool`: whether the replica that receives the query could sync from the global.
         ProbeGlobal,
+        /// The [`GlobalAccess`] of each replica, by replica ID.
+        GlobalAccess,
     }
 
     /// A query to an agent. Each variant names its result.
@@ -148,6 +150,18 @@ messages! {
         pub replica_problems: BTreeMap<u64, String>,
         /// By replica ID, the time on that replica's clock, in Unix milliseconds.
         pub replica_times: BTreeMap<u64, i64>,
+    }
+
+    /// The global nodes to which a zone replica can open a new connection.
+    #[derive(Default)]
+    #[serde(default)]
+    pub struct GlobalAccess {
+        /// The IDs of the nodes that responded. A node of an older release has ID 0.
+        pub nodes: BTreeSet<u64>,
+        /// The size of the global cluster, or 0 if it is unknown.
+        pub members: u32,
+        /// The error of each configured address that failed.
+        pub errors: BTreeMap<String, String>,
     }
 
     /// Numbers of connected proxies by version.
@@ -316,10 +330,21 @@ impl Query {
     /// Returns how long the querying node waits. Each further hop waits less than the one before.
     pub fn timeout(&self) -> Duration {
         Duration::from_secs(match self {
-            Self::Agent(_, AgentQuery::Admin(_)) | Self::ZoneToken(..) | Self::Health => 8,
+            Self::Agent(_, AgentQuery::Admin(_))
+            | Self::ZoneToken(..)
+            | Self::Health
+            | Self::GlobalAccess => 8,
             Self::Agent(..) | Self::ProbeGlobal => 4,
             _ => 2,
         })
+    }
+}
+
+impl GlobalAccess {
+    /// Returns whether a node remains after any failures that the global cluster tolerates.
+    pub fn survives_failures(&self) -> bool {
+        let tolerated = self.members.saturating_sub(1) / 2;
+        self.nodes.len() > tolerated as usize
     }
 }
 

@@ -8,6 +8,7 @@ mod adopt;
 mod dial;
 mod down;
 mod owned;
+mod probe;
 mod report;
 mod up;
 
@@ -27,8 +28,9 @@ use crate::server::MAX_MESSAGE_BYTES;
 use crate::{Fence, Mutant, query};
 pub use adopt::{AdoptError, Adoption, PreviewError};
 use adopt::{AdoptRequest, Previewer};
-pub use dial::{AddressError, can_sync};
+pub use dial::AddressError;
 use dial::{Dialer, reconnect_backoff};
+pub use probe::{ProbeOutcome, Prober};
 
 /// Time a fenced zone stays connected before trying another node. A fence requires operator action,
 /// and the node reports it in the meantime.

@@ -13,7 +13,9 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstEncoder;
 
 use crate::messages::{Request, Response};
-use crate::proto::higuma::kds::v1::{Envelope, OwnedRequest, Padding, ReportReceived, ZoneReport};
+use crate::proto::higuma::kds::v1::{
+    Envelope, OwnedRequest, Padding, ProbeReply, ReportReceived, ZoneReport,
+};
 
 /// Maximum estimated size of a decoded message. The largest valid batch needs about half of this.
 const MAX_DECODED_BYTES: usize = 128 << 20;
@@ -63,6 +65,10 @@ impl Bounded for Envelope {
 }
 
 impl Bounded for OwnedRequest {
+    const LAYOUT: Layout = Layout::Flat;
+}
+
+impl Bounded for ProbeReply {
     const LAYOUT: Layout = Layout::Flat;
 }
 

@@ -74,6 +74,11 @@ pub trait Zones: Inbox {
     /// those from unknown zones must be ignored.
     fn report(&self, report: ZoneReport);
 
+    /// Describes this node to a zone that probes it.
+    fn node(&self) -> GlobalNode {
+        GlobalNode::default()
+    }
+
     /// Completes when this node next finds that it may be missing changes. That closes its streams,
     /// so that zones fail over to another node.
     async fn quorum_lost(&self) {
@@ -84,6 +89,14 @@ pub trait Zones: Inbox {
     fn queries(&self) -> ZoneQueries {
         ZoneQueries::default()
     }
+}
+
+/// A node of the global control plane. Both fields are 0 if unknown.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct GlobalNode {
+    pub id: u64,
+    /// The number of nodes in its cluster.
+    pub members: u32,
 }
 
 /// The reason a zone was rejected, shown to its operator.

@@ -36,7 +36,8 @@ mod testing;
 
 pub use adoption::{AdoptionPlan, ResourceRef};
 pub use client::{
-    AddressError, AdoptError, Adoption, Client, ClientState, PreviewError, can_sync, client,
+    AddressError, AdoptError, Adoption, Client, ClientState, PreviewError, ProbeOutcome, Prober,
+    client,
 };
 pub use hello::{CERTIFICATE, CLIENT_ID, Certificate, Hello};
 pub use mutant::Mutant;

@@ -1,6 +1,7 @@
 //! `GET /_check`: the health of the deployment, as far as this node can see it. It needs no quorum.
 
 mod clocks;
+mod global_access;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,11 +54,12 @@ pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
         let cluster = api.store.cluster_after_sync().await;
         (write.err(), cluster)
     };
-    let ((write_error, cluster), (), versions, health, policies) = tokio::join!(
+    let ((write_error, cluster), (), versions, health, global_access, policies) = tokio::join!(
         probe,
         api.progress.refresh(),
         versions(api, &state),
         zone_health(api, &state),
+        global_access::check(api, &state),
         policies
     );
     let clocks = clocks::check(api, &cluster, &health, &(started..=now()));
@@ -75,7 +77,11 @@ pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
             [storage(&cluster), quota(api, &state)].concat(),
         ),
         ("clocks", "the clocks of all control planes agree", clocks),
-        ("zones", "every zone is online and in sync", zones(api, &propagation, health)),
+        (
+            "zones",
+            "every zone is online and in sync",
+            [zones(api, &propagation, health), global_access].concat(),
+        ),
         ("ingresses", "every zone with proxies has a connected ingress", ingresses(api, &state)),
         (
             "versions",

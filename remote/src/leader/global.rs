@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use higuma_api::query::GlobalAccess;
 use higuma_kds::inbox::ZoneReport;
-use higuma_kds::{Adoption, Client, ClientState};
+use higuma_kds::{AddressError, Adoption, Client, ClientState, Prober};
 use higuma_serve::{Readiness, Transport};
 use tokio::sync::watch;
 
 use super::inbox::ZoneInbox;
+use crate::global_access::AccessCache;
 use crate::progress;
 use crate::start::NOT_SYNCED;
 use crate::zone::Zone;
@@ -23,6 +25,7 @@ pub(crate) struct GlobalSync {
     pub(crate) mutant: Option<higuma_kds::Mutant>,
     pub(crate) sync_state: watch::Sender<Option<Arc<Adoption>>>,
     pub(crate) ready: watch::Sender<Readiness>,
+    pub(crate) access: AccessCache,
 }
 
 impl GlobalSync {
@@ -33,8 +36,19 @@ impl GlobalSync {
 
     /// Returns whether this replica could sync `zone` from any global node.
     pub(crate) async fn can_sync(&self, zone: &Arc<str>) -> bool {
+        let Ok(prober) = self.prober(zone) else { return false };
+        prober.can_sync().await
+    }
+
+    /// Returns the global nodes that this replica can connect to.
+    pub(crate) async fn access(&self, zone: &Arc<str>) -> Result<GlobalAccess, AddressError> {
+        let prober = self.prober(zone)?;
+        Ok(self.access.get(&prober).await)
+    }
+
+    fn prober(&self, zone: &Arc<str>) -> Result<Prober, AddressError> {
         let tls = self.transport.as_ref().map(Transport::grpc_client);
-        higuma_kds::can_sync(zone, &self.urls(), tls).await
+        Prober::new(zone.clone(), &self.urls(), tls)
     }
 
     fn urls(&self) -> Vec<String> {

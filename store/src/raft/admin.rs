@@ -72,7 +72,7 @@ impl RaftNode {
     }
 
     /// Returns the requested target if it is eligible, or else the voters that respond, preferring
-    /// those with enough disk space.
+    /// those that have enough disk space and can reach this node.
     async fn transfer_candidates(&self, to: Option<NodeId>) -> Result<Vec<NodeId>, String> {
         let members = self.membership.members();
         if let Some(to) = to {
@@ -86,7 +86,7 @@ impl RaftNode {
         }
 
         let mut healthy = Vec::new();
-        let mut low_on_disk = Vec::new();
+        let mut impaired = Vec::new();
         let mut reasons = Vec::new();
         for (id, status) in self.membership.peer_statuses().await {
             let is_voter = members.get(&id).is_some_and(|member| member.is_voter);
@@ -95,9 +95,12 @@ impl RaftNode {
             }
             match status {
                 Ok(status) if status.disk_low => {
-                    low_on_disk.push(id);
+                    impaired.push(id);
                     reasons
                         .push(format!("the disk of node {id} is nearly full: free up space first"));
+                }
+                Ok(status) if to.is_none() && status.unreachable.contains(&self.node()) => {
+                    impaired.push(id);
                 }
                 Ok(_) => healthy.push(id),
                 Err(status) => {
@@ -109,8 +112,8 @@ impl RaftNode {
         if !healthy.is_empty() {
             return Ok(healthy);
         }
-        if to.is_none() && !low_on_disk.is_empty() {
-            return Ok(low_on_disk);
+        if to.is_none() && !impaired.is_empty() {
+            return Ok(impaired);
         }
         if reasons.is_empty() {
             return Err("there is no other voter".to_owned());

@@ -178,6 +178,13 @@ impl RaftNode {
         Some(ClusterHealth { members, failure_tolerance })
     }
 
+    /// Returns whether one of `voters` reaches a majority of them, as far as the leader knows.
+    pub(super) fn can_elect_leader(&self, voters: &BTreeSet<NodeId>) -> bool {
+        let Some(health) = self.health() else { return true };
+        let is_majority = |nodes: &BTreeSet<NodeId>| nodes.len() > voters.len() / 2;
+        has_connected_quorum(voters, &health.members, is_majority)
+    }
+
     /// Returns the members whose disks were nearly full when they last reported.
     pub(super) fn low_disks(&self) -> BTreeSet<NodeId> {
         let mut low_disks = BTreeSet::new();
@@ -211,6 +218,22 @@ impl RaftNode {
     }
 }
 
+/// Returns whether one of `nodes` and those that it exchanges requests with are a quorum.
+fn has_connected_quorum(
+    nodes: &BTreeSet<NodeId>,
+    members: &BTreeMap<NodeId, MemberHealth>,
+    is_quorum: impl Fn(&BTreeSet<NodeId>) -> bool,
+) -> bool {
+    let reaches = |from: &NodeId, to: &NodeId| {
+        members.get(from).is_some_and(|member| !member.unreachable_peers.contains(to))
+    };
+    nodes.iter().any(|candidate| {
+        let mut connected = nodes.clone();
+        connected.retain(|peer| reaches(candidate, peer) && reaches(peer, candidate));
+        is_quorum(&connected)
+    })
+}
+
 /// Returns how many more voters can fail, whichever they are, or `None` if there is no quorum now.
 fn failure_tolerance(
     config: &MembershipConfig,
@@ -218,16 +241,11 @@ fn failure_tolerance(
     members: &BTreeMap<NodeId, MemberHealth>,
 ) -> Option<u32> {
     let is_healthy = |id: &NodeId| members.get(id).is_some_and(|member| member.problem.is_none());
-    let reaches = |from: NodeId, to: NodeId| !members[&from].unreachable_peers.contains(&to);
     let can_commit = |survivors: &BTreeSet<NodeId>| {
         if survivors.contains(&leader) {
             return is_quorum(config, survivors);
         }
-        survivors.iter().any(|candidate| {
-            let mut connected = survivors.clone();
-            connected.retain(|peer| reaches(*candidate, *peer) && reaches(*peer, *candidate));
-            is_quorum(config, &connected)
-        })
+        has_connected_quorum(survivors, members, |nodes| is_quorum(config, nodes))
     };
 
     // A cluster has at most nine members, so all combinations of failures can be tried.

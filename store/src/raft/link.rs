@@ -137,6 +137,8 @@ pub(super) struct Observations {
     pub(super) unreachable: Vec<NodeId>,
     /// The members that respond to the peer, but that its connection probes do not reach.
     pub(super) behind_black_hole: Vec<NodeId>,
+    /// Whether this node has answered the peer's requests, according to its latest status.
+    pub(super) reaches_this_node: bool,
     /// Consecutive connection probes that failed while the peer answered other requests.
     pub(super) failed_probes: u32,
     /// Since when the peer has reported that its requests, or its large ones, do not reach this node.

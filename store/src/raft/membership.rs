@@ -82,6 +82,13 @@ impl Membership {
         unreachable
     }
 
+    /// Returns the peers that have not responded yet, or not since their last failure.
+    pub(super) fn unconfirmed_peers(&self) -> Vec<NodeId> {
+        let mut links = self.links();
+        links.retain(|_, link| lock(&link.observed).reachable_since.is_none());
+        links.into_keys().collect()
+    }
+
     /// Returns whether this node can serve as the leader of `config`: its entries reach a majority,
     /// and no majority is unable to forward requests to it.
     pub(super) fn can_lead(&self, config: &MembershipConfig) -> bool {
@@ -147,6 +154,7 @@ impl Membership {
         observed.is_disk_low = reply.disk_low;
         observed.unreachable.clone_from(&reply.unreachable);
         observed.behind_black_hole.clone_from(&reply.behind_black_hole);
+        observed.reaches_this_node = !reply.unconfirmed.contains(&self.node);
         // If its probes do not reach other members either, another leader would be no better.
         if reply.unreachable.contains(&self.node) || reply.behind_black_hole == [self.node] {
             observed.cannot_connect_since.get_or_insert_with(Instant::now);

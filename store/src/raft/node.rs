@@ -340,6 +340,7 @@ impl RaftNode {
         let health = self.health().map(Into::into);
         let unreachable = self.membership.unreachable_peers().into_keys().collect();
         let behind_black_hole = self.peers_behind_black_hole().into_iter().collect();
+        let unconfirmed = self.membership.unconfirmed_peers();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let applied = self.applied.borrow();
@@ -377,6 +378,7 @@ impl RaftNode {
             unreachable,
             health,
             behind_black_hole,
+            unconfirmed,
             wall_time: Some(crate::host::wall_time().0),
         }
     }

@@ -28,6 +28,7 @@ use crate::codec::{self, cluster_bytes};
 use crate::options::Mutant;
 use crate::proto;
 use crate::proto::administer_request::{Learner, Promotion};
+use crate::store::lock;
 use crate::upgrade::SupportedVersions;
 
 /// Maximum replication lag, in entries, at which a learner can be promoted.
@@ -200,6 +201,13 @@ impl RaftNode {
                 "node {id} is {lag} entries behind: it can be promoted once it has caught up"
             )));
         }
+        let link = self.membership.links().remove(&id);
+        if !link.is_some_and(|link| lock(&link.observed).reaches_this_node) {
+            return Err(AdminOutcome::Unavailable(format!(
+                "node {id} has not connected to node {} yet",
+                self.node()
+            )));
+        }
         let mut new_voters = voters.clone();
         new_voters.insert(id);
         if let Some(outgoing) = outgoing {
@@ -238,6 +246,10 @@ impl RaftNode {
             self.check_new_voters(&voters, &new_voters, &unreachable).await?;
         }
         if id == self.node() {
+            if !self.can_elect_leader(&new_voters) {
+                let reason = "the remaining voters cannot reach each other".to_owned();
+                return Err(AdminOutcome::Unavailable(reason));
+            }
             return Err(self.transfer(None).await.into_redirect());
         }
         self.change_membership(removal(id, &voters), &checked).await?;

@@ -190,7 +190,7 @@ fn fault_tolerance(cluster: &Value) -> String {
         return String::new();
     };
     match tolerance.as_u64() {
-        None => "\nHealth: no quorum, so writes fail".to_owned(),
+        None => "\nHealth: no quorum of healthy voters, so writes can fail".to_owned(),
         Some(1) => "\nHealth: tolerates 1 failure".to_owned(),
         Some(failures) => format!("\nHealth: tolerates {failures} failures"),
     }

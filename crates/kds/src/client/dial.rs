@@ -5,8 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::FuturesUnordered;
-use futures::{StreamExt as _, future};
 use higuma_model::Backoff;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
@@ -14,17 +12,13 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tonic::Code;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::Disconnect;
-use crate::hello::Hello;
-use crate::proto::higuma::kds::v1::Padding;
-use crate::proto::higuma::kds::v1::report_client::ReportClient;
 use crate::server::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 
 /// Time allowed to connect before trying the next node.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 const DEFAULT_TLS_PORT: u16 = 443;
 
@@ -84,8 +78,22 @@ impl Dialer {
             self.round += 1;
         }
 
-        let uri = self.endpoints[self.index].uri().to_string();
+        self.address_at(self.index)
+    }
+
+    /// Returns the URL of the node at `index`.
+    pub(super) fn address_at(&self, index: usize) -> String {
+        let uri = self.endpoints[index].uri().to_string();
         if self.tls.is_some() { uri.replacen("http:", "https:", 1) } else { uri }
+    }
+
+    /// Returns a dialer for each IP address of the node at `index`, and at least one.
+    pub(super) async fn for_each_address(&self, index: usize) -> Vec<Self> {
+        let count = match self.tls {
+            Some(_) => resolve(self.endpoints[index].uri(), 0).await.unwrap_or_default().len(),
+            None => 1,
+        };
+        (0..count.max(1)).map(|round| Self { index, round, ..self.clone() }).collect()
     }
 
     pub(super) async fn connect(&self) -> Result<Channel, Disconnect> {
@@ -108,50 +116,6 @@ impl Dialer {
             }
             Disconnect::Failed(reason)
         })
-    }
-}
-
-/// Returns whether any global node answers a probe within 3 s. That shows that the node has a quorum
-/// and admits `zone`, and that large packets pass in both directions. The arguments are those of
-/// [`Client`](super::Client).
-pub async fn can_sync(zone: &Arc<str>, globals: &[String], tls: Option<Arc<ClientConfig>>) -> bool {
-    let Ok(dialer) = Dialer::new(globals, tls) else {
-        return false;
-    };
-
-    let probes = (0..dialer.len()).map(|index| probe_addresses(zone, &dialer, index));
-    tokio::time::timeout(CONNECT_TIMEOUT, any_succeeds(probes)).await.unwrap_or(false)
-}
-
-/// Returns whether a probe succeeds at any address of one endpoint.
-async fn probe_addresses(zone: &Arc<str>, dialer: &Dialer, index: usize) -> bool {
-    let count = match dialer.tls {
-        Some(_) => resolve(dialer.endpoints[index].uri(), 0).await.unwrap_or_default().len(),
-        None => 1,
-    };
-
-    let probes = (0..count).map(|round| async move {
-        let dialer = Dialer { index, round, ..dialer.clone() };
-        probe(zone, dialer).await.is_ok()
-    });
-    any_succeeds(probes).await
-}
-
-async fn any_succeeds(probes: impl Iterator<Item = impl Future<Output = bool>>) -> bool {
-    let running: FuturesUnordered<_> = probes.collect();
-    running.any(future::ready).await
-}
-
-async fn probe(zone: &Arc<str>, dialer: Dialer) -> Result<(), Disconnect> {
-    let mut client = ReportClient::new(dialer.connect().await?);
-    let mut call = tonic::Request::new(Padding::for_probe());
-    Hello::write(zone, None, None, call.metadata_mut());
-
-    match client.probe(call).await {
-        Ok(_) => Ok(()),
-        // An older release only shows that it is reachable.
-        Err(status) if status.code() == Code::Unimplemented => Ok(()),
-        Err(status) => Err(status.into()),
     }
 }
 

@@ -8,11 +8,11 @@ use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use crate::hello::Hello;
-use crate::inbox::{Flow, ZoneReport, Zones};
+use crate::inbox::{Flow, GlobalNode, ZoneReport, Zones};
 use crate::messages::{self, Response as List};
 use crate::proto::higuma::kds::v1::owned_server::Owned;
 use crate::proto::higuma::kds::v1::report_server::Report;
-use crate::proto::higuma::kds::v1::{OwnedRequest, Padding, ReportReceived};
+use crate::proto::higuma::kds::v1::{OwnedRequest, Padding, ProbeReply, ReportReceived};
 use crate::wire::{self, Direction};
 
 /// Maximum interval between a zone's reports.
@@ -123,7 +123,7 @@ impl Report for ReportService {
         Ok(Response::new(ReportReceived { interval_ms: REPORT_INTERVAL_SECONDS * 1000 }))
     }
 
-    async fn probe(&self, request: Request<Padding>) -> Result<Response<Padding>, Status> {
+    async fn probe(&self, request: Request<Padding>) -> Result<Response<ProbeReply>, Status> {
         let hello = Hello::read(request.metadata())?;
         let admission = self.zones.check_admitted(&hello, &self.snapshots.borrow());
         admission.map_err(|error| Status::permission_denied(error.to_string()))?;
@@ -131,6 +131,7 @@ impl Report for ReportService {
         if self.zones.read_index().await.is_none() {
             return Err(Status::unavailable("this node has no quorum"));
         }
-        Ok(Response::new(Padding::for_probe()))
+        let GlobalNode { id, members } = self.zones.node();
+        Ok(Response::new(ProbeReply { padding: Padding::for_probe().data, node: id, members }))
     }
 }

@@ -15,6 +15,7 @@ use crate::support::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(200);
 const SYNC_TIME: Duration = Duration::from_millis(250);
+const EDIT_FIREWALL: &str = "iptables-restore --noflush --wait 60";
 const GLOBALS: [&str; 3] = ["global-1", "global-2", "global-3"];
 
 /// Starts a lab whose nodes are [`ROUND_TRIP`] apart from their first packet on.
@@ -384,6 +385,96 @@ async fn check_at_global_fails_while_zone_followers_cannot_reach_each_other() ->
 
     lab.heal()?;
     eventually("the zone recovers", || lab.cli("check").ok()).await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn check_reports_global_nodes_that_zone_cannot_fail_over_to() -> Result<()> {
+    require!(Namespaces);
+    let topology = Topology::new().globals(3).zone("east", 1).manifests(&[&mesh("default")]);
+    let lab = Lab::namespaces(topology).await?;
+
+    lab.partition("east", "global-2,global-3")?;
+    let problem = "replica 1 of zone east can connect to only 1 of 3 global nodes";
+    wait_for_failed_check(&lab, problem).await?;
+    let output = lab.cli_at("east", "check").exits(1).await?;
+    output.assert_stdout(problem);
+    output.assert_stdout(&format!("{}:5685", lab.address("global-2")?));
+
+    lab.heal()?;
+    lab.partition("east", "global-3")?;
+    let warning = "replica 1 of zone east cannot use all of its global addresses";
+    eventually("check only warns", || lab.cli("check").prints(warning)).await?;
+
+    lab.heal()?;
+    eventually("check passes", || lab.cli("check").prints("All checks passed")).await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn check_tells_load_balancer_from_single_global_node() -> Result<()> {
+    require!(Namespaces);
+    let topology = Topology::new().globals(3).zone("east", 1).manifests(&[&mesh("default")]);
+    let lab = Lab::namespaces(topology).await?;
+    let first = lab.address("global-1")?;
+    let second = lab.address("global-2")?;
+
+    lab.configure("east", Settings::new().flag("--global", format!("{first}:5685")))?;
+    lab.restart("east").await?;
+    let warning = "replica 1 of zone east can connect to only 1 of 3 global nodes";
+    eventually("check warns", || lab.cli("check").prints(warning)).await?;
+
+    // From now on, the first node's address leads to two nodes in turn.
+    lab.cli("generate cluster-tls --cluster-name lab --out pki --renew --nodes")
+        .args([format!("2={second},2={first}")])
+        .ok()
+        .await?;
+    let balance = format!(
+        "*nat\n-A OUTPUT -d {first} -m statistic --mode nth --every 2 --packet 0 \
+         -j DNAT --to-destination {second}\nCOMMIT\n"
+    );
+    lab.network("remote-east")?.configure(EDIT_FIREWALL, &balance)?;
+    eventually("check passes", || lab.cli("check").prints("All checks passed")).await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn node_that_cannot_open_connections_is_not_promoted() -> Result<()> {
+    require!(Namespaces);
+    let lab = Lab::namespaces(Topology::new().globals(3).spare_globals(1)).await?;
+    lab.start("global-4").await?;
+    lab.wait_for_log("global-4", "waiting to be added").await?;
+    let network = lab.network("global-4")?;
+    network.configure(
+        EDIT_FIREWALL,
+        "*filter\n-A OUTPUT -p tcp --syn --dport 5684 -j DROP\nCOMMIT\n",
+    )?;
+
+    let add = format!("cluster add 4 --address {}:5684", lab.address("global-4")?);
+    eventually("the promotion is delayed", || async {
+        let output = lab.cli(&add).args(["--timeout", "2s"]).run().await?;
+        ensure!(output.stderr.contains("node 4 has not connected to node"), "{output}");
+        Ok(())
+    })
+    .await?;
+
+    network.configure(EDIT_FIREWALL, "*filter\n-F OUTPUT\nCOMMIT\n")?;
+    lab.cli(&add).prints("4 voters").await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn leader_stays_if_remaining_voters_cannot_reach_each_other() -> Result<()> {
+    require!(Namespaces);
+    let lab = Lab::namespaces(Topology::new().globals(3)).await?;
+    lab.cli("cluster transfer-leader --to 1").ok().await?;
+    lab.partition("global-2", "global-3")?;
+    wait_for_failed_check(&lab, "it cannot reach node 3").await?;
+
+    let response = lab.rest("global-1")?.request("DELETE", "/_cluster/members/1", None).await?;
+    assert_eq!(response.status, 503, "{}", response.body);
+    assert_contains(&response.body, "the remaining voters cannot reach each other");
+    assert_eq!(lab.leader("global").await?, "global-1");
     lab.finish()
 }
 
