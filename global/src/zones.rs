@@ -267,7 +267,7 @@ impl Zones for ZoneRegistry {
 
     fn node(&self) -> GlobalNode {
         let members = u32::try_from(self.store.members().len()).unwrap_or(u32::MAX);
-        GlobalNode { id: self.store.node(), members }
+        GlobalNode { id: self.store.node(), cluster: Some(self.store.cluster_id()), members }
     }
 
     async fn quorum_lost(&self) {

@@ -184,7 +184,7 @@ async fn answer_locally(zone: &Arc<Zone>, query: &Query) -> Reply {
         }
         Query::GlobalAccess => {
             let global = zone.global.get().ok_or(QueryError::Unsupported)?;
-            let access = global.access(&zone.name).await;
+            let access = global.access(zone).await;
             Ok(encode(&access.map_err(|error| QueryError::Failed(error.to_string()))?))
         }
         _ => evaluate(zone, query).await,

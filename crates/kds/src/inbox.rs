@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use higuma_model::{Resource, Snapshot, ZoneRevocations};
+use higuma_model::{ClusterId, Resource, Snapshot, ZoneRevocations};
 
 use tokio::sync::Notify;
 
@@ -91,10 +91,11 @@ pub trait Zones: Inbox {
     }
 }
 
-/// A node of the global control plane. Both fields are 0 if unknown.
+/// A node of the global control plane. The default stands for a node of an older release.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GlobalNode {
     pub id: u64,
+    pub cluster: Option<ClusterId>,
     /// The number of nodes in its cluster.
     pub members: u32,
 }

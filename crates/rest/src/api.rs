@@ -16,6 +16,7 @@ use http::HeaderValue;
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
 
+use crate::check::LatestMeasurement;
 use crate::index::{self, Indexes};
 use crate::mutant::Mutant;
 use crate::progress::Progress;
@@ -80,6 +81,7 @@ pub struct Api {
 /// Per-server limits on requests that hold a thread or a connection for a long time.
 pub struct Slots {
     pub(crate) backups: Arc<Semaphore>,
+    pub(crate) check: LatestMeasurement,
     pub(crate) evaluations: Arc<Semaphore>,
     pub(crate) indexes: Indexes,
     pub(crate) watches: Budget,
@@ -91,6 +93,7 @@ impl Default for Slots {
     fn default() -> Self {
         Self {
             backups: Arc::new(Semaphore::new(backup::MAX_BACKUPS)),
+            check: LatestMeasurement::default(),
             evaluations: Arc::new(Semaphore::new(index::MAX_EVALUATIONS)),
             indexes: Indexes::default(),
             watches: Budget::new(watch::MAX_WATCHES),

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod global_access;
+mod latest;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,6 +22,8 @@ use crate::index::{evaluate, zone_of};
 use crate::response::ApiResponse;
 use crate::routes::Call;
 use crate::{cluster, expiry, progress};
+pub(crate) use latest::LatestMeasurement;
+use latest::Measurement;
 
 /// Maximum number of findings listed per check.
 const MAX_FINDINGS: usize = 20;
@@ -41,7 +44,18 @@ fn finding(status: Status, message: String, fix: &str) -> Finding {
 }
 
 pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
-    let (caller, api) = (call.caller(), &*call.api.clone());
+    let api = &call.api;
+    let measurement = api.slots.check.get(measure(api)).await?;
+
+    let mut checks = measurement.checks.clone();
+    let findings = credentials(expiry::notices(api, &call.caller()));
+    checks.push(summarize("credentials", "no credential is rejected or about to expire", findings));
+
+    let status = checks.iter().map(|check| check.status).max().unwrap_or(Status::Pass);
+    Ok(ApiResponse::ok(measurement.version, Checks { status, checks }))
+}
+
+async fn measure(api: &Api) -> Result<Measurement, ApiError> {
     let started = now();
     let state = api.store.snapshot();
     let policies = evaluate(api, {
@@ -65,52 +79,57 @@ pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
     let clocks = clocks::check(api, &cluster, &health, &(started..=now()));
     let cluster = cluster::describe(api, &cluster);
     let propagation = progress::propagation(api);
-    let checks = [
-        (
+    let checks = vec![
+        summarize(
             "quorum",
             "the control plane commits writes and has all of its members",
             quorum(&cluster, write_error.as_deref()),
         ),
-        (
+        summarize(
             "storage",
             "the members have the same state, and free disk space",
             [storage(&cluster), quota(api, &state)].concat(),
         ),
-        ("clocks", "the clocks of all control planes agree", clocks),
-        (
+        summarize("clocks", "the clocks of all control planes agree", clocks),
+        summarize(
             "zones",
             "every zone is online and in sync",
             [zones(api, &propagation, health), global_access].concat(),
         ),
-        ("ingresses", "every zone with proxies has a connected ingress", ingresses(api, &state)),
-        (
+        summarize(
+            "ingresses",
+            "every zone with proxies has a connected ingress",
+            ingresses(api, &state),
+        ),
+        summarize(
             "versions",
             "all components run the same version",
             [member_versions(&cluster), versions].concat(),
         ),
-        (
-            "credentials",
-            "no credential is rejected or about to expire",
-            credentials(expiry::notices(api, &caller)),
-        ),
-        (
+        summarize(
             "proxies",
             "every proxy is connected and has accepted its configuration",
             proxies(&propagation),
         ),
-        ("policies", "the services, tags and proxies that policies select exist", policies?),
+        summarize(
+            "policies",
+            "the services, tags and proxies that policies select exist",
+            policies?,
+        ),
     ];
-    let checks = checks.map(|(name, description, mut findings)| {
-        findings.sort_by_key(|finding| std::cmp::Reverse(finding.status));
-        let omitted = findings.split_off(findings.len().min(MAX_FINDINGS));
-        findings.extend(
-            omitted.first().map(|it| finding(it.status, format!("and {} more", omitted.len()), "")),
-        );
-        let status = findings.first().map_or(Status::Pass, |finding| finding.status);
-        Check { name: name.to_owned(), description: description.to_owned(), status, findings }
-    });
-    let status = checks.iter().map(|check| check.status).max().unwrap_or(Status::Pass);
-    Ok(ApiResponse::ok(state.version(), Checks { status, checks: checks.into() }))
+    Ok(Measurement { version: state.version(), checks })
+}
+
+/// Builds a check that lists the worst findings.
+fn summarize(name: &str, description: &str, mut findings: Vec<Finding>) -> Check {
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.status));
+    let omitted = findings.split_off(findings.len().min(MAX_FINDINGS));
+    if let Some(worst) = omitted.first() {
+        findings.push(finding(worst.status, format!("and {} more", omitted.len()), ""));
+    }
+
+    let status = findings.first().map_or(Status::Pass, |finding| finding.status);
+    Check { name: name.to_owned(), description: description.to_owned(), status, findings }
 }
 
 fn quorum(cluster: &Cluster, write_error: Option<&WriteError>) -> Vec<Finding> {

@@ -41,9 +41,10 @@ impl GlobalSync {
     }
 
     /// Returns the global nodes that this replica can connect to.
-    pub(crate) async fn access(&self, zone: &Arc<str>) -> Result<GlobalAccess, AddressError> {
-        let prober = self.prober(zone)?;
-        Ok(self.access.get(&prober).await)
+    pub(crate) async fn access(&self, zone: &Zone) -> Result<GlobalAccess, AddressError> {
+        let prober = self.prober(&zone.name)?;
+        let upstream = zone.store.snapshot().upstream().map(|upstream| upstream.cluster);
+        Ok(self.access.get(&prober, upstream).await)
     }
 
     fn prober(&self, zone: &Arc<str>) -> Result<Prober, AddressError> {

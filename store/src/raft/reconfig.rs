@@ -248,7 +248,7 @@ impl RaftNode {
         if id == self.node() {
             if !self.can_elect_leader(&new_voters) {
                 let reason = "the remaining voters cannot reach each other".to_owned();
-                return Err(AdminOutcome::Unavailable(reason));
+                return Err(AdminOutcome::Rejected(reason));
             }
             return Err(self.transfer(None).await.into_redirect());
         }

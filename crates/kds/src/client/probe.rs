@@ -15,6 +15,7 @@ use tonic::Code;
 
 use super::Disconnect;
 use super::dial::{AddressError, CONNECT_TIMEOUT, Dialer};
+use crate::batch::parse_cluster;
 use crate::hello::Hello;
 use crate::inbox::GlobalNode;
 use crate::proto::higuma::kds::v1::Padding;
@@ -90,7 +91,8 @@ impl Prober {
         match client.probe(call).await {
             Ok(response) => {
                 let reply = response.into_inner();
-                Ok(GlobalNode { id: reply.node, members: reply.members })
+                let cluster = parse_cluster(&reply.cluster_id);
+                Ok(GlobalNode { id: reply.node, cluster, members: reply.members })
             }
             // An older release only shows that it is reachable.
             Err(status) if status.code() == Code::Unimplemented => Ok(GlobalNode::default()),

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use crate::hello::Hello;
-use crate::inbox::{Flow, GlobalNode, ZoneReport, Zones};
+use crate::inbox::{Flow, ZoneReport, Zones};
 use crate::messages::{self, Response as List};
 use crate::proto::higuma::kds::v1::owned_server::Owned;
 use crate::proto::higuma::kds::v1::report_server::Report;
@@ -131,7 +131,12 @@ impl Report for ReportService {
         if self.zones.read_index().await.is_none() {
             return Err(Status::unavailable("this node has no quorum"));
         }
-        let GlobalNode { id, members } = self.zones.node();
-        Ok(Response::new(ProbeReply { padding: Padding::for_probe().data, node: id, members }))
+        let node = self.zones.node();
+        Ok(Response::new(ProbeReply {
+            padding: Padding::for_probe().data,
+            node: node.id,
+            members: node.members,
+            cluster_id: node.cluster.map(|id| id.to_string()).unwrap_or_default(),
+        }))
     }
 }

@@ -48,7 +48,7 @@ fn check_replica(zone: &str, id: u64, access: &GlobalAccess) -> Option<Finding> 
     let errors: Vec<String> =
         access.errors.iter().map(|(address, error)| format!("{address}: {error}")).collect();
     let errors = shorten(&errors.join("; "));
-    let fix = "check its `global` setting, the firewall and the certificates";
+    let fix = "check its `global` setting, DNS, the firewall and the certificates";
     if access.survives_failures() {
         let message = format!("{replica} cannot use all of its global addresses: {errors}");
         return Some(finding(Status::Warning, message, fix));

@@ -471,9 +471,8 @@ async fn leader_stays_if_remaining_voters_cannot_reach_each_other() -> Result<()
     lab.partition("global-2", "global-3")?;
     wait_for_failed_check(&lab, "it cannot reach node 3").await?;
 
-    let response = lab.rest("global-1")?.request("DELETE", "/_cluster/members/1", None).await?;
-    assert_eq!(response.status, 503, "{}", response.body);
-    assert_contains(&response.body, "the remaining voters cannot reach each other");
+    let output = lab.cli_at("global-1", "cluster remove 1").exits(1).await?;
+    output.assert_stderr("the remaining voters cannot reach each other");
     assert_eq!(lab.leader("global").await?, "global-1");
     lab.finish()
 }
