@@ -104,7 +104,7 @@ const TIMEOUTS: &str = "type: MeshTimeout\nname: all\nmesh: default\nspec: {to: 
 pub(crate) fn web(host: &str) -> String {
     format!(
         "type: Dataplane\nname: web-1\nmesh: default\nnetworking:\n  address: {host}\n  inbound: \
-         [{{port: 80, servicePort: 18080, tags: {{kuma.io/service: web, team: web, lead/of: \
+         [{{port: 8000, servicePort: 18080, tags: {{kuma.io/service: web, team: web, lead/of: \
          web}}}}]\n  outbound: [{{port: 9001, address: {host}, tags: {{kuma.io/service: \
          api}}}}]\n"
     )

@@ -149,7 +149,7 @@ fn client_dataplane(host: IpAddr, near: &[Route], far: &[Route]) -> String {
     let outbounds: String = near.chain(far).map(outbound).collect();
     format!(
         "type: Dataplane\nname: client-1\nmesh: default\nnetworking:\n  address: {host}\n  \
-         inbound: [{{port: 80, servicePort: 81, tags: {{kuma.io/service: client}}}}]\n  \
+         inbound: [{{port: 8000, servicePort: 8001, tags: {{kuma.io/service: client}}}}]\n  \
          outbound:\n{outbounds}"
     )
 }
