@@ -227,15 +227,18 @@ async fn server_certificate(
 /// A continuous write load on every node, without retries.
 struct Load {
     stop: Arc<AtomicBool>,
+    completed: Arc<AtomicU64>,
     writers: JoinSet<(u64, Vec<String>)>,
 }
 
 impl Load {
     fn start(nodes: &TestCluster) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
+        let completed = Arc::new(AtomicU64::new(0));
         let mut writers = JoinSet::new();
         for (id, store) in &nodes.stores {
             let (id, store, stop) = (*id, store.clone(), stop.clone());
+            let completed = completed.clone();
             writers.spawn(async move {
                 let (mut count, mut failed) = (0, Vec::new());
                 while !stop.load(Ordering::Relaxed) {
@@ -244,11 +247,19 @@ impl Load {
                         failed.push(format!("node {id}: {error}"));
                     }
                     count += 1;
+                    completed.fetch_add(1, Ordering::Relaxed);
                 }
                 (count, failed)
             });
         }
-        Self { stop, writers }
+        Self { stop, completed, writers }
+    }
+
+    /// Waits until `count` more writes have completed.
+    async fn wait_for_writes(&self, count: u64) {
+        let target = self.completed.load(Ordering::Relaxed) + count;
+        let completed = async || self.completed.load(Ordering::Relaxed);
+        poll_until("more writes", TIMEOUT, completed, |done| *done >= target).await.unwrap();
     }
 
     /// Stops the load, asserts that no write failed, and returns the number of writes.
@@ -276,6 +287,7 @@ async fn rotates_ca_under_load_without_errors() {
 
     let both = format!("{}{}", old.certificate_pem(), new.certificate_pem());
     nodes.trust(&both).await;
+    load.wait_for_writes(8).await;
     let old_client = issue(&old, &[]);
     let old_client =
         Transport::from_pem(&both, &old_client.certificate_pem, &old_client.key_pem).unwrap();
@@ -284,8 +296,10 @@ async fn rotates_ca_under_load_without_errors() {
         let renewed = issue(&new, &[name().node_uri(id)]);
         nodes.put_identity(id, &renewed);
         nodes.wait_for_certificate(id, &renewed, &old_client).await;
+        load.wait_for_writes(8).await;
     }
     nodes.trust(new.certificate_pem()).await;
+    load.wait_for_writes(8).await;
     let error = nodes.server_certificate(2, &old_client).await.unwrap_err();
     assert!(error.contains("UnknownCA"), "the old CA is no longer trusted: {error}");
     let written = load.finish().await;

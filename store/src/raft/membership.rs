@@ -115,8 +115,19 @@ impl Membership {
 
     /// Fetches the status of every peer.
     pub(crate) async fn peer_statuses(&self) -> PeerResponses<proto::StatusReply> {
-        let call =
-            |link: Arc<Link>| async move { self.status(&link, self.query_timeout(&link)).await };
+        let timeout = self.timers.status_timeout();
+        let call = |link: Arc<Link>| async move {
+            let Some(reason) = link.unreachable_reason(timeout) else {
+                return self.status(&link, timeout).await;
+            };
+
+            // A distant peer can take longer to refuse a connection or a certificate, so the short
+            // timeout must not replace the reason that a probe has found.
+            match tokio::time::timeout(UNREACHABLE_TIMEOUT, self.status(&link, timeout)).await {
+                Ok(result) => result,
+                Err(_) => Err(Status::unavailable(reason)),
+            }
+        };
         self.call_peers(call).await
     }
 

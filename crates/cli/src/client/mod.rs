@@ -127,12 +127,14 @@ impl Client {
         let retry_timeout = retry_timeout.max(self.timeout / 3);
         let mut attempts: Vec<Attempt> = Vec::new();
         let mut unknown = false;
+        // An equal share for each server, so that one that hangs leaves time for the others.
+        let mut share = self.timeout / u32::try_from(self.servers.len()).unwrap_or(1);
         loop {
             attempts.clear();
             let round_started = Instant::now();
             let mut retry_after: Option<Duration> = None;
             for server in self.server_order() {
-                let timeout = self.attempt_timeout(request, deadline);
+                let timeout = self.attempt_timeout(request, share, deadline);
                 let reason = match self.attempt(&self.servers[server], request, timeout).await {
                     Outcome::Success(mut response) => {
                         self.preferred.store(server, Ordering::Relaxed);
@@ -174,6 +176,12 @@ impl Client {
                     false => request.unavailable(attempts),
                 });
             }
+
+            // An attempt that times out cancels the server's work, so a slow operation would never
+            // finish if every round had the same limit.
+            if round_started.elapsed() >= share {
+                share = self.timeout.min(share * 2);
+            }
             tokio::time::sleep(delay).await;
         }
     }
@@ -205,15 +213,13 @@ impl Client {
         (0..n).map(move |i| (first + i) % n)
     }
 
-    /// Returns an equal share of the total timeout, capped at the remaining time, so that a hung
-    /// server leaves time for the others.
-    fn attempt_timeout(&self, request: &Request, deadline: Instant) -> Duration {
+    /// Returns a server's `share` of the total timeout, capped at the remaining time.
+    fn attempt_timeout(&self, request: &Request, share: Duration, deadline: Instant) -> Duration {
         if request.is_inspection {
             return self.timeout;
         }
-        let per_server = self.timeout / u32::try_from(self.servers.len()).unwrap_or(1);
         let remaining = deadline.saturating_duration_since(Instant::now());
-        per_server.min(remaining).max(RETRY_DELAY)
+        share.min(remaining).max(RETRY_DELAY)
     }
 
     fn build_request(&self, server: &Url, request: &Request) -> reqwest::RequestBuilder {

@@ -23,6 +23,8 @@ enum Action {
     Respond(&'static str, &'static str),
     /// Reads the request and closes the connection, leaving the outcome unknown to the client.
     Hangup,
+    /// Responds after this time, unless the client has closed the connection by then.
+    Slow(Duration),
 }
 
 const OK: Action = Action::Respond("200 OK\r\nX-Higuma-Version: 12\r\nETag: \"7\"", "{}");
@@ -69,6 +71,12 @@ impl FakeServer {
                 }
                 reader.read_exact(&mut vec![0; length]).unwrap();
                 sender.send(line.trim().trim_end_matches(" HTTP/1.1").to_owned() + &key).unwrap();
+                let mut action = action;
+                if let Action::Slow(time) = action {
+                    stream.set_read_timeout(Some(time)).unwrap();
+                    let is_closed = matches!(stream.read(&mut [0]), Ok(0));
+                    action = if is_closed { Action::Hangup } else { OK };
+                }
                 if let Action::Respond(head, body) = action {
                     let n = body.len();
                     write!(
@@ -122,6 +130,16 @@ async fn longer_timeout_waits_for_a_longer_election() {
     let client = Client { timeout: Duration::from_secs(300), ..client(&[server.addr]) };
     client.send(&put()).await.unwrap();
     assert_eq!(server.requests().len(), 5);
+}
+
+#[tokio::test]
+async fn retries_wait_longer_for_slow_operation() {
+    // Each of the four servers gets 750 ms at first.
+    let slow = FakeServer::serve(vec![Action::Slow(Duration::from_secs(1)); 20]);
+    let mut servers = vec![slow.addr];
+    servers.resize_with(4, higuma_testkit::free_addr);
+    let client = Client { timeout: Duration::from_secs(3), ..client(&servers) };
+    client.send_with_retries(&put(), Duration::from_secs(15)).await.unwrap();
 }
 
 #[tokio::test]

@@ -381,7 +381,15 @@ async fn concurrent_removals_keep_quorum() {
 
     let (first, second) = tokio::join!(admin.remove(2), admin.remove(3));
     assert!(first.is_ok() != second.is_ok(), "{first:?}, {second:?}");
-    let reason = expect_rejection(first.and(second));
+    let remaining = if first.is_ok() { 3 } else { 2 };
+    let result = match first.and(second) {
+        // It waits for the other removal only for a limited time.
+        Err(AdminError::Unavailable(reason)) if reason.contains("change is in progress") => {
+            admin.remove(remaining).await
+        }
+        result => result,
+    };
+    let reason = expect_rejection(result);
     assert!(reason.contains("the cluster would lose quorum"), "{reason}");
     admin.write(&put(2, "after", "{}")).await.unwrap();
 }

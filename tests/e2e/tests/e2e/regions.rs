@@ -102,6 +102,28 @@ fn number_after(text: &str, label: &str) -> Result<f64> {
 }
 
 #[tokio::test]
+async fn status_says_why_distant_member_is_unreachable() -> Result<()> {
+    require!(Namespaces);
+    let lab = Lab::namespaces(Topology::new().globals(3)).await?;
+    lab.cli("cluster transfer-leader --to 1").ok().await?;
+
+    // The refusal takes longer than a status query waits for a member that has failed.
+    lab.kill("global-3").await?;
+    lab.set_links("global-1", "global-3", Link::with_round_trip(Duration::from_millis(700)))?;
+
+    let check = async || {
+        let response = lab.rest("global-1")?.get("/_cluster").await?.ok()?;
+        let status: Value = serde_json::from_str(&response.body)?;
+        let member = &status["members"][2];
+        let error = member["error"].as_str().unwrap_or_default();
+        ensure!(error.contains("Connection refused"), "{member}");
+        Ok(())
+    };
+    eventually("the status names the cause", check).await?;
+    lab.finish()
+}
+
+#[tokio::test]
 async fn health_reports_distance_and_lost_members() -> Result<()> {
     require!(Namespaces);
     let lab = start_in_regions(Topology::new().globals(3).manifests(&[&mesh("default")])).await?;
