@@ -116,18 +116,8 @@ impl Membership {
     /// Fetches the status of every peer.
     pub(crate) async fn peer_statuses(&self) -> PeerResponses<proto::StatusReply> {
         let timeout = self.timers.status_timeout();
-        let call = |link: Arc<Link>| async move {
-            let Some(reason) = link.unreachable_reason(timeout) else {
-                return self.status(&link, timeout).await;
-            };
-
-            // A distant peer can take longer to refuse a connection or a certificate, so the short
-            // timeout must not replace the reason that a probe has found.
-            match tokio::time::timeout(UNREACHABLE_TIMEOUT, self.status(&link, timeout)).await {
-                Ok(result) => result,
-                Err(_) => Err(Status::unavailable(reason)),
-            }
-        };
+        let call =
+            |link: Arc<Link>| async move { self.query(&link, self.status(&link, timeout)).await };
         self.call_peers(call).await
     }
 
@@ -145,11 +135,11 @@ impl Membership {
 
     /// Sends an opaque query to the control plane of every peer.
     pub(crate) async fn query_peers(&self, query: Bytes) -> PeerResponses<proto::AskReply> {
+        let timeout = self.timers.status_timeout();
         let call = |link: Arc<Link>| {
             let request = proto::AskRequest { query: query.clone() };
-            let timeout = self.query_timeout(&link);
             let mut client = link.bulk.clone();
-            async move { with_timeout(timeout, client.ask(request)).await }
+            async move { self.query(&link, with_timeout(timeout, client.ask(request))).await }
         };
         self.call_peers(call).await
     }
@@ -175,11 +165,21 @@ impl Membership {
         Ok(reply)
     }
 
-    fn query_timeout(&self, link: &Link) -> Duration {
-        let timeout = self.timers.status_timeout();
-        match link.unreachable_reason(timeout) {
-            Some(_) => UNREACHABLE_TIMEOUT,
-            None => timeout,
+    /// Waits for a peer's `response`, but only briefly if the peer is known to be unreachable.
+    async fn query<T>(
+        &self,
+        link: &Link,
+        response: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let Some(reason) = link.unreachable_reason(self.timers.status_timeout()) else {
+            return response.await;
+        };
+
+        // A distant peer can take longer to refuse a connection or a certificate, so the short
+        // timeout must not replace the reason that a probe has found.
+        match tokio::time::timeout(UNREACHABLE_TIMEOUT, response).await {
+            Ok(result) => result,
+            Err(_) => Err(Status::unavailable(reason)),
         }
     }
 

@@ -80,8 +80,8 @@ impl Store {
 
     async fn administer(&self, operation: Operation) -> Result<NodeId, AdminError> {
         let started = Instant::now();
+        let mut timeout = self.timers().leader_timeout();
         loop {
-            let mut timeout = self.timers().leader_timeout();
             let error = match self.administer_once(operation.clone()).await {
                 AdminOutcome::Done(node) => return Ok(node),
                 AdminOutcome::Rejected(reason) => return Err(AdminError::Rejected(reason)),
@@ -89,7 +89,8 @@ impl Store {
                 AdminOutcome::Unavailable(reason) => AdminError::Unavailable(reason),
                 AdminOutcome::NotLeader(leader) => {
                     if leader.is_some() {
-                        // The operation may have started with a leadership transfer.
+                        // The operation may have started with a leadership transfer, and the new
+                        // leader is unavailable until it has committed an entry.
                         timeout = self.timers().request_timeout();
                     }
                     AdminError::NoLeader(self.describe_unreachable())
