@@ -14,6 +14,7 @@ use higuma_kds::ClientState;
 use higuma_model::spec::Presence;
 use higuma_model::{Key, Kind};
 use higuma_store::NodeId;
+use higuma_store::ProbedCluster;
 use prost::bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tokio::task::spawn_blocking;
@@ -193,10 +194,9 @@ async fn answer_locally(zone: &Arc<Zone>, query: &Query) -> Reply {
 
 /// Makes a test write and returns the zone's problems. Only the leader knows all of them.
 async fn health(zone: &Zone) -> ZoneHealth {
-    let mut health = ZoneHealth::default();
-    if let Err(error) = zone.store.probe_write().await {
-        health.write_error = Some(error.to_string());
-    }
+    let ProbedCluster { cluster, write_error } = zone.store.probe_cluster().await;
+    let write_error = write_error.map(|error| error.to_string());
+    let mut health = ZoneHealth { write_error, ..ZoneHealth::default() };
 
     match zone.global.get().and_then(GlobalSync::state) {
         Some(ClientState::Connecting { last_error }) => health.global_error = last_error,
@@ -204,7 +204,6 @@ async fn health(zone: &Zone) -> ZoneHealth {
         Some(ClientState::Syncing | ClientState::Synced { .. }) | None => {}
     }
 
-    let cluster = zone.store.cluster_after_sync().await;
     for (id, time) in cluster.wall_times() {
         health.replica_times.insert(id, time.0);
     }

@@ -50,7 +50,9 @@ pub use snapshot::{
     Backup, BackupError, BackupMetadata, BackupVerifier, Counts as SnapshotCounts, SnapshotError,
     write_backup,
 };
-pub use store::{AdminError, Consistency, KeyRotation, ReadError, Stopped, Store, WriteError};
+pub use store::{
+    AdminError, Consistency, KeyRotation, ProbedCluster, ReadError, Stopped, Store, WriteError,
+};
 pub use upgrade::{SupportedVersions, UnsupportedVersion};
 
 #[cfg(feature = "simulation")]

@@ -37,7 +37,7 @@ use crate::raft::types::{LogId, Peer};
 use crate::raft::upgrade;
 use crate::secrets::{self, DecryptError, SecretsKeys};
 use crate::snapshot::{SnapshotError, SnapshotScan, State};
-use crate::store::{Inner, Store};
+use crate::store::{Inner, SharedProbe, Store};
 use crate::upgrade::{SupportedVersions, UnsupportedVersion};
 
 /// An error opening a store.
@@ -313,7 +313,8 @@ impl StartingNode {
             writer: Mutex::new(Some(writer)),
             history,
             history_writer: Mutex::new(Some(history_writer)),
-            last_write_probe: tokio::sync::Mutex::default(),
+            write_probe: SharedProbe::default(),
+            link_probes: SharedProbe::default(),
             _thread: self.thread,
         }))
     }

@@ -5,6 +5,7 @@ mod cluster_version;
 mod encryption;
 mod error;
 mod leader;
+mod shared_probe;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -23,6 +24,7 @@ use crate::cluster::{Cluster, ClusterHealth, Member, MemberHealth, MemberState, 
 use crate::history::{History, HistoryWriter};
 use crate::latency::{LatencyCounts, LatencyHistogram};
 use crate::options::{NodeId, Timers};
+use crate::raft::link_probe::LinkProbes;
 use crate::raft::log_counters::{LogCounters, LogCounts};
 use crate::raft::log_writer::LogWriter;
 use crate::raft::node::{ProposalResult, RaftNode};
@@ -32,12 +34,11 @@ use crate::{codec, host, proto, upgrade};
 
 pub use encryption::KeyRotation;
 pub use error::{AdminError, ReadError, Stopped, WriteError};
+use shared_probe::ProbeResult;
+pub(crate) use shared_probe::SharedProbe;
 
 /// Time for peers to close their connections during shutdown. A paused peer never does.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Time for which a write probe collects callers. It bounds the log growth that health checks cause.
-const WRITE_PROBE_DELAY: Duration = Duration::from_millis(100);
 
 /// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,16 +73,30 @@ pub(crate) struct Inner {
     pub(crate) writer: Mutex<Option<LogWriter>>,
     pub(crate) history: History,
     pub(crate) history_writer: Mutex<Option<HistoryWriter>>,
-    pub(crate) last_write_probe: tokio::sync::Mutex<Option<WriteProbe>>,
+    pub(crate) write_probe: SharedProbe<Result<(), Arc<WriteError>>>,
+    pub(crate) link_probes: SharedProbe<LinkProbes>,
     /// The thread that runs this member's tasks.
     pub(crate) _thread: RaftThread,
 }
 
-/// A completed call of [`Store::probe_write`].
-pub(crate) struct WriteProbe {
-    started: Instant,
-    finished: Instant,
-    result: Result<(), Arc<WriteError>>,
+/// The result of [`Store::probe_cluster`].
+#[derive(Debug)]
+pub struct ProbedCluster {
+    pub cluster: Cluster,
+    /// Why a write through this node failed.
+    pub write_error: Option<Arc<WriteError>>,
+}
+
+impl ProbeResult for Result<(), Arc<WriteError>> {
+    fn is_failure(&self) -> bool {
+        self.is_err()
+    }
+}
+
+impl ProbeResult for LinkProbes {
+    fn is_failure(&self) -> bool {
+        self.has_broken_link()
+    }
 }
 
 /// The progress of one write across its attempts.
@@ -223,31 +238,36 @@ impl Store {
     /// # Errors
     /// Fails if a write through this node fails now.
     pub async fn probe_write(&self) -> Result<(), Arc<WriteError>> {
-        let called = Instant::now();
-        let mut last = self.inner.last_write_probe.lock().await;
-        if let Some(probe) = &*last {
-            let valid_until = if probe.result.is_ok() { probe.started } else { probe.finished };
-            if called < valid_until {
-                return probe.result.clone();
-            }
-        }
-        tokio::time::sleep(WRITE_PROBE_DELAY).await;
+        let write = async {
+            let command = codec::encode_compact(0).map_err(WriteError::from)?;
+            self.commit(&command, &mut WriteAttempts::start()).await?;
+            Ok(())
+        };
+        self.inner.write_probe.run(write).await
+    }
 
-        let mut attempts = WriteAttempts::start();
-        let command = codec::encode_compact(0).map_err(WriteError::from)?;
-        let result = self.commit(&command, &mut attempts).await.map(drop).map_err(Arc::new);
-        *last = Some(WriteProbe {
-            started: attempts.started,
-            finished: Instant::now(),
-            result: result.clone(),
-        });
-        result
+    /// Returns the [`cluster`](Self::cluster), with only as much health as two tests confirm: every
+    /// member syncs a new entry, and sends a large request to each other one over a new connection.
+    ///
+    /// This takes about six round trips, or about five seconds if a test fails. Concurrent callers
+    /// share the tests.
+    pub async fn probe_cluster(&self) -> ProbedCluster {
+        // The status follows the write, so that it shows the write's sync times.
+        let test_write = async {
+            let write_error = self.probe_write().await.err();
+            ProbedCluster { cluster: self.cluster_after_sync().await, write_error }
+        };
+        let test_links = self.inner.link_probes.run(self.raft_node().probe_all_links());
+
+        let (mut probed, links) = tokio::join!(test_write, test_links);
+        links.apply_to(&mut probed.cluster);
+        probed
     }
 
     /// Returns the [`cluster`](Self::cluster) once every member has synced the entries that this node
     /// has applied, or the leader has found a problem with it. After a write, this reveals a disk
     /// that hangs.
-    pub async fn cluster_after_sync(&self) -> Cluster {
+    async fn cluster_after_sync(&self) -> Cluster {
         let index = self.raft_node().applied.borrow().index;
         let is_settled =
             |member: &MemberHealth| member.problem.is_some() || member.synced_index >= Some(index);

@@ -14,7 +14,7 @@ use higuma_api::progress::{Notice, Propagation, ZoneProgress};
 use higuma_api::query::{Query, QueryError, Versions, ZoneHealth};
 use higuma_model::spec::ZoneInsight;
 use higuma_model::{Key, Kind, Role, Snapshot, unmatched_references};
-use higuma_store::WriteError;
+use higuma_store::{ProbedCluster, WriteError};
 
 use crate::api::{Api, now};
 use crate::error::ApiError;
@@ -62,20 +62,16 @@ async fn measure(api: &Api) -> Result<Measurement, ApiError> {
         let state = state.clone();
         move || policies(&state)
     });
-    // The status follows the write, so that it shows the write's sync times.
-    let probe = async {
-        let write = api.store.probe_write().await;
-        let cluster = api.store.cluster_after_sync().await;
-        (write.err(), cluster)
-    };
-    let ((write_error, cluster), (), versions, health, global_access, policies) = tokio::join!(
-        probe,
+    let (probed, (), versions, health, global_access, policies) = tokio::join!(
+        api.store.probe_cluster(),
         api.progress.refresh(),
         versions(api, &state),
         zone_health(api, &state),
         global_access::check(api, &state),
         policies
     );
+    let ProbedCluster { cluster, write_error } = probed;
+
     let clocks = clocks::check(api, &cluster, &health, &(started..=now()));
     let cluster = cluster::describe(api, &cluster);
     let propagation = progress::propagation(api);
@@ -161,7 +157,12 @@ fn quorum(cluster: &Cluster, write_error: Option<&WriteError>) -> Vec<Finding> {
             1 => "the cluster tolerates 1 failure".to_owned(),
             _ => format!("the cluster tolerates {tolerance} failures"),
         };
-        findings.push(finding(Status::Pass, message, ""));
+        if tolerance == 0 && total > 1 {
+            let fix = "a cluster needs three healthy voters to survive a failure";
+            findings.push(finding(Status::Warning, message, fix));
+        } else {
+            findings.push(finding(Status::Pass, message, ""));
+        }
     }
     findings.extend(cluster.members.iter().filter_map(member_health));
     findings

@@ -8,16 +8,23 @@ use higuma_api::cluster::{
     SnapshotFile, SupportedVersions,
 };
 use higuma_api::{PolicyType, ResourceType, ResourceTypes, Server};
-use higuma_model::{Author, Kind, Resource, Snapshot};
-use serde::Serialize;
+use higuma_model::{Author, Kind, Resource, Snapshot, Violation};
+use serde::{Deserialize, Serialize};
 
 use crate::api::Api;
+use crate::error::{Action, ApiError};
 use crate::path::read_only_reason;
 use crate::response::ApiResponse;
 use crate::routes::Call;
 
 /// kumactl connects to another product only if its version contains this word.
 const PREVIEW: &str = "preview";
+
+#[derive(Deserialize)]
+struct ClusterQuery {
+    #[serde(default)]
+    probe: bool,
+}
 
 /// Returns server information with Kuma's fields. Unauthenticated clients get only the product name.
 pub(crate) async fn index(call: Call) -> ApiResponse {
@@ -54,13 +61,27 @@ pub(crate) async fn resource_types(Call { api, .. }: Call) -> ApiResponse {
     respond(&api, ResourceTypes { resources: kinds.map(describe).collect() })
 }
 
-pub(crate) async fn cluster(Call { api, .. }: Call) -> ApiResponse {
-    respond(&api, status(&api).await)
-}
+/// Returns the status that each member reports. With `?probe=true`, the members first test their
+/// disks and their links to each other.
+pub(crate) async fn cluster(Call { api, parts, .. }: Call) -> Result<ApiResponse, ApiError> {
+    let query =
+        axum::extract::Query::<ClusterQuery>::try_from_uri(&parts.uri).map_err(|error| {
+            let violation = Violation { field: "probe".to_owned(), reason: error.body_text() };
+            ApiError::invalid(Action::Get, vec![violation])
+        })?;
 
-/// Returns the status that each member reports.
-pub(crate) async fn status(api: &Api) -> Cluster {
-    describe(api, &api.store.cluster().await)
+    // Without a quorum, the tests would only add their timeouts.
+    let mut cluster = api.store.cluster().await;
+    if query.probe && cluster.health.failure_tolerance.is_some() {
+        let probed = api.store.probe_cluster().await;
+        cluster = probed.cluster;
+        if let Some(error) = probed.write_error {
+            let member = cluster.health.members.entry(cluster.node).or_default();
+            let problem = format!("a test write through it failed: {error}");
+            member.problem.get_or_insert(problem);
+        }
+    }
+    Ok(respond(&api, describe(&api, &cluster)))
 }
 
 pub(crate) fn describe(api: &Api, cluster: &higuma_store::Cluster) -> Cluster {

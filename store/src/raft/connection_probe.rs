@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
+use tonic::Status;
 
 use super::link::{Link, with_timeout};
 use super::node::RaftNode;
@@ -29,7 +30,7 @@ impl RaftNode {
         loop {
             tokio::time::sleep(PROBE_INTERVAL).await;
             let links = self.membership.links();
-            join_all(links.iter().map(|(id, link)| self.probe_connection(*id, link))).await;
+            join_all(links.iter().map(|(id, link)| self.observe_connection(*id, link))).await;
         }
     }
 
@@ -40,17 +41,36 @@ impl RaftNode {
         links.into_keys().collect()
     }
 
-    async fn probe_connection(&self, peer: NodeId, link: &Link) {
+    /// Probes `peers` now, and returns those that respond.
+    pub(super) async fn probe_connections(&self, peers: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let mut links = self.membership.links();
+        links.retain(|id, _| peers.contains(id));
+
+        let probes = links.iter().map(async |(id, link)| {
+            let result = self.probe_connection(*id, link).await;
+            result.is_ok().then_some(*id)
+        });
+        join_all(probes).await.into_iter().flatten().collect()
+    }
+
+    /// Sends a large request over a new connection.
+    async fn probe_connection(&self, peer: NodeId, link: &Link) -> Result<(), Status> {
+        let client = self.transport.client(peer, &link.address, Some(self.cluster));
+        let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;
+
+        let request = proto::StatusRequest { padding: Bytes::from_static(PADDING) };
+        with_timeout(self.timers.request_timeout(), client.status(request)).await?;
+        Ok(())
+    }
+
+    /// Probes a peer that responds on the open connections, and counts consecutive failures.
+    async fn observe_connection(&self, peer: NodeId, link: &Link) {
         if lock(&link.observed).reachable_since.is_none() {
             return;
         }
 
         let sent = Instant::now();
-        let request = proto::StatusRequest { padding: Bytes::from_static(PADDING) };
-        let Ok(mut client) = self.transport.client(peer, &link.address, Some(self.cluster)) else {
-            return;
-        };
-        let result = with_timeout(self.timers.request_timeout(), client.status(request)).await;
+        let result = self.probe_connection(peer, link).await;
 
         let mut observed = lock(&link.observed);
         let stayed_reachable = observed.reachable_since.is_some_and(|since| since <= sent);

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
+use super::inflight::InflightPermit;
 use super::membership::Membership;
 use super::network::Client;
 use super::node::{ProposalResult, Raft};
@@ -18,8 +19,8 @@ use super::pipeline::Pacer;
 use super::types::NodeId;
 use crate::proto;
 
-/// Queue capacity, equal to the leader's in-flight limit.
-const MAX_QUEUED_WRITES: usize = 1024;
+/// Queue capacity. It exceeds the number of writes that the in-flight limit admits.
+const MAX_QUEUED_WRITES: usize = 2048;
 
 /// Size at which a batch stops accepting more writes.
 const BATCH_BYTES: usize = 1 << 20;
@@ -49,7 +50,21 @@ impl From<ProposalResult> for ForwardResult {
 
 struct Write {
     command: Bytes,
+    waiter: Waiter,
+}
+
+/// The caller of a write. The write counts as in flight until the leader replies, even if the caller
+/// has stopped waiting.
+struct Waiter {
     reply_tx: oneshot::Sender<ForwardResult>,
+    _permit: InflightPermit,
+}
+
+impl Waiter {
+    fn reply(self, result: ForwardResult) {
+        // The caller may have been cancelled.
+        let _ = self.reply_tx.send(result);
+    }
 }
 
 /// A handle for submitting writes to the forwarder. Cheap to clone.
@@ -58,9 +73,15 @@ pub(crate) struct ForwarderHandle(mpsc::Sender<Write>);
 
 impl ForwarderHandle {
     /// Forwards a write to the current leader.
-    pub(crate) async fn propose(&self, command: Bytes, timeout: Duration) -> ForwardResult {
+    pub(crate) async fn propose(
+        &self,
+        command: Bytes,
+        permit: InflightPermit,
+        timeout: Duration,
+    ) -> ForwardResult {
         let (reply_tx, reply_rx) = oneshot::channel();
-        if self.0.try_send(Write { command, reply_tx }).is_err() {
+        let waiter = Waiter { reply_tx, _permit: permit };
+        if self.0.try_send(Write { command, waiter }).is_err() {
             let reason = format!("{MAX_QUEUED_WRITES} writes are queued for the leader");
             return ForwardResult::Completed(ProposalResult::Busy(reason));
         }
@@ -83,8 +104,8 @@ pub(crate) struct Forwarder {
     unary_leader: Option<NodeId>,
 }
 
-/// Reply channels for the writes in one batch.
-type Waiters = Vec<oneshot::Sender<ForwardResult>>;
+/// The callers of the writes in one batch.
+type Waiters = Vec<Waiter>;
 
 impl Forwarder {
     pub(super) fn new(raft: Raft, membership: Membership) -> (ForwarderHandle, Self) {
@@ -103,10 +124,10 @@ impl Forwarder {
         let leader = self.raft.server_metrics().borrow_watched().current_leader;
         let target = leader.and_then(|leader| Some((leader, self.membership.client(leader)?)));
         let Some((leader, client)) = target else {
-            return reply_all([first.reply_tx], &ProposalResult::NotLeader(None).into());
+            return first.waiter.reply(ProposalResult::NotLeader(None).into());
         };
         if self.unary_leader == Some(leader) {
-            return reply_all([first.reply_tx], &ForwardResult::UnaryOnly);
+            return first.waiter.reply(ForwardResult::UnaryOnly);
         }
         let mut in_flight = VecDeque::new();
         let raft = self.raft.clone();
@@ -114,7 +135,9 @@ impl Forwarder {
         let result = while_leading(&raft, leader, session).await;
         let result = result.unwrap_or_else(|reason| ProposalResult::Unknown(reason).into());
         self.unary_leader = Some(leader).filter(|_| matches!(result, ForwardResult::UnaryOnly));
-        reply_all(in_flight.into_iter().flatten(), &result);
+        for waiter in in_flight.into_iter().flatten() {
+            waiter.reply(result.clone());
+        }
     }
 
     /// Relays writes and replies until the stream closes. Returns the result for pending writes.
@@ -146,9 +169,8 @@ impl Forwarder {
                 reply = replies.message() => match reply {
                     Ok(Some(proto::ProposedMany { replies })) => {
                         let waiters = in_flight.pop_front().unwrap_or_default();
-                        for (reply_tx, reply) in waiters.into_iter().zip(replies) {
-                            // The caller may have been cancelled.
-                            let _ = reply_tx.send(ProposalResult::from(reply).into());
+                        for (waiter, reply) in waiters.into_iter().zip(replies) {
+                            waiter.reply(ProposalResult::from(reply).into());
                         }
                     }
                     Ok(None) => {
@@ -172,12 +194,12 @@ impl Forwarder {
     ) -> proto::ProposeMany {
         let mut bytes = first.command.len();
         let mut commands = vec![first.command];
-        let mut waiters = vec![first.reply_tx];
+        let mut waiters = vec![first.waiter];
         while bytes < BATCH_BYTES {
-            let Ok(Write { command, reply_tx }) = self.writes.try_recv() else { break };
+            let Ok(Write { command, waiter }) = self.writes.try_recv() else { break };
             bytes += command.len();
             commands.push(command);
-            waiters.push(reply_tx);
+            waiters.push(waiter);
         }
 
         in_flight.push_back(waiters);
@@ -189,7 +211,7 @@ impl Forwarder {
 async fn next_awaited(writes: &mut mpsc::Receiver<Write>) -> Option<Write> {
     loop {
         let write = writes.recv().await?;
-        if !write.reply_tx.is_closed() {
+        if !write.waiter.reply_tx.is_closed() {
             return Some(write);
         }
     }
@@ -211,16 +233,6 @@ pub(crate) async fn while_leading<T>(
     tokio::select! {
         response = response => Ok(response),
         () = leader_changed => Err(format!("node {leader} lost leadership before responding")),
-    }
-}
-
-fn reply_all(
-    waiters: impl IntoIterator<Item = oneshot::Sender<ForwardResult>>,
-    result: &ForwardResult,
-) {
-    for reply_tx in waiters {
-        // The caller may have been cancelled.
-        let _ = reply_tx.send(result.clone());
     }
 }
 

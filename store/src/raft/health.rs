@@ -178,13 +178,6 @@ impl RaftNode {
         Some(ClusterHealth { members, failure_tolerance })
     }
 
-    /// Returns whether one of `voters` reaches a majority of them, as far as the leader knows.
-    pub(super) fn can_elect_leader(&self, voters: &BTreeSet<NodeId>) -> bool {
-        let Some(health) = self.health() else { return true };
-        let is_majority = |nodes: &BTreeSet<NodeId>| nodes.len() > voters.len() / 2;
-        has_connected_quorum(voters, &health.members, is_majority)
-    }
-
     /// Returns the members whose disks were nearly full when they last reported.
     pub(super) fn low_disks(&self) -> BTreeSet<NodeId> {
         let mut low_disks = BTreeSet::new();
@@ -235,7 +228,7 @@ fn has_connected_quorum(
 }
 
 /// Returns how many more voters can fail, whichever they are, or `None` if there is no quorum now.
-fn failure_tolerance(
+pub(super) fn failure_tolerance(
     config: &MembershipConfig,
     leader: NodeId,
     members: &BTreeMap<NodeId, MemberHealth>,

@@ -1,6 +1,7 @@
 //! The connections to each peer, and what this node has observed on them.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -116,7 +117,18 @@ pub(super) async fn with_timeout<T>(
         let message = format!("no response within {} ms", timeout.as_millis());
         return Err(Status::deadline_exceeded(message));
     };
-    Ok(response?.into_inner())
+    Ok(response.map_err(with_root_cause)?.into_inner())
+}
+
+/// Adds the cause to a failed connection's message, which is often only "transport error".
+fn with_root_cause(status: Status) -> Status {
+    let causes = std::iter::successors(status.source(), |error| Error::source(*error));
+    match causes.last().map(ToString::to_string) {
+        Some(cause) if !status.message().contains(&cause) => {
+            Status::new(status.code(), format!("{}: {cause}", status.message()))
+        }
+        _ => status,
+    }
 }
 
 /// What this node knows about a peer.

@@ -7,11 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::future::{self, FutureExt as _};
-use futures::stream::{self, Stream, StreamExt as _};
+use futures::stream::{self, StreamExt as _};
 use higuma_model::{ClusterId, Outcome};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, Fatal};
-use openraft::raft::WriteResult;
+use openraft::errors::Fatal;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -22,12 +21,13 @@ use super::election::Elections;
 use super::forwarding::{Forwarder, ForwarderHandle};
 use super::health::PendingEntry;
 use super::heartbeat::Heartbeats;
-use super::inflight::{InflightLimit, InflightPermit};
+use super::inflight::InflightLimit;
 use super::log_counters::LogCounters;
 use super::log_storage::LogReader;
 use super::log_writer::FatalSignal;
 use super::membership::Membership;
 use super::network::Transport;
+use super::proposals::{AbandonedBatches, Batch, PendingBatch};
 use super::read_index::{self, ReadBatcher, ReadIndexError, ReadIndexResult};
 use super::state_machine::{AppliedState, SnapshotFiles, StateMachine};
 use super::types::{Command, NodeId, Types};
@@ -52,40 +52,6 @@ pub(crate) enum ProposalResult {
     Busy(String),
     /// The write was proposed and may or may not commit.
     Unknown(String),
-}
-
-/// Returns the result of the next entry in a batch. Responses are matched by order, so after one
-/// times out, all remaining results are unknown too.
-async fn next_result(
-    responses: &mut Option<impl Stream<Item = Result<WriteResult<Types>, Fatal<Types>>> + Unpin>,
-    deadline: Instant,
-) -> ProposalResult {
-    let Some(results) = responses else {
-        return ProposalResult::Unknown(
-            "the outcome of an earlier write in the batch is unknown".to_owned(),
-        );
-    };
-    let reason = match tokio::time::timeout_at(deadline, results.next()).await {
-        Ok(Some(Ok(result))) => return to_proposal_result(result),
-        Ok(Some(Err(fatal))) => fatal.to_string(),
-        Ok(None) => "Raft stopped".to_owned(),
-        Err(_) => "timed out waiting for commit".to_owned(),
-    };
-    *responses = None;
-    ProposalResult::Unknown(reason)
-}
-
-fn to_proposal_result(write: WriteResult<Types>) -> ProposalResult {
-    match write {
-        Ok(write) => match write.response.0 {
-            Some(outcome) => ProposalResult::Applied { index: write.log_id.index, outcome },
-            None => ProposalResult::Unknown("the entry contains no command".to_owned()),
-        },
-        Err(ClientWriteError::ForwardToLeader(forward)) => {
-            ProposalResult::NotLeader(forward.leader_id)
-        }
-        Err(error) => ProposalResult::Unknown(error.to_string()),
-    }
 }
 
 pub(crate) struct RaftNode {
@@ -116,7 +82,8 @@ pub(crate) struct RaftNode {
     pub(super) reconfig_lock: Mutex<()>,
     /// The latest disk space status.
     pub(super) disk_status: watch::Receiver<DiskStatus>,
-    inflight: InflightLimit,
+    pub(crate) inflight: InflightLimit,
+    abandoned: AbandonedBatches,
     /// Read batchers for when this node is the leader and when it is a follower.
     leader_reads: ReadBatcher,
     follower_reads: ReadBatcher,
@@ -172,7 +139,11 @@ impl RaftNode {
             move || read_index::fetch_from_leader(raft.clone(), membership.clone(), timeout)
         });
 
-        for task in [forward_task.run().boxed(), leader_task.boxed(), follower_task.boxed()] {
+        let (abandoned, release_task) = AbandonedBatches::new(raft.clone());
+
+        let forward_task = forward_task.run().boxed();
+        for task in [forward_task, leader_task.boxed(), follower_task.boxed(), release_task.boxed()]
+        {
             let task = stop.clone().run_until_cancelled_owned(task);
             tasks.spawn(task.map(Option::unwrap_or_default));
         }
@@ -199,6 +170,7 @@ impl RaftNode {
             follower_reads,
             disk_status: parts.disk_status,
             inflight: InflightLimit::new(),
+            abandoned,
             query_handler: OnceLock::new(),
             call_handler: OnceLock::new(),
             mutant: parts.mutant,
@@ -243,31 +215,47 @@ impl RaftNode {
         commands: Vec<Bytes>,
         timeout: Duration,
     ) -> Vec<ProposalResult> {
-        let deadline = Instant::now() + timeout;
-        let (mut proposals, mut permits) = (Vec::new(), Vec::new());
+        let mut valid = Vec::with_capacity(commands.len());
         let mut rejections = Vec::with_capacity(commands.len());
         for command in commands {
-            rejections.push(match self.admit(&command) {
-                Ok(permit) => {
-                    permits.push(permit);
-                    proposals.push(Command(command));
-                    None
-                }
-                Err(rejection) => Some(rejection),
-            });
+            let rejection = self.check_proposal(&command).err();
+            if rejection.is_none() {
+                valid.push(command);
+            }
+            rejections.push(rejection);
         }
-        if proposals.is_empty() {
+        if valid.is_empty() {
             return rejections.into_iter().flatten().collect();
         }
-        let responses = self.raft.client_write_many(proposals).await;
-        let stopped = |fatal| stream::once(future::ready(Err(fatal))).boxed();
-        let mut responses = Some(responses.unwrap_or_else(stopped));
+
+        let mut proposed = self.append_batch(valid, timeout).await.into_iter();
         let mut results = Vec::with_capacity(rejections.len());
         for rejection in rejections {
-            results.push(match rejection {
-                Some(rejection) => rejection,
-                None => next_result(&mut responses, deadline).await,
-            });
+            results.extend(rejection.or_else(|| proposed.next()));
+        }
+        results
+    }
+
+    /// Appends the commands once there is capacity for them, and returns one result for each.
+    async fn append_batch(&self, commands: Vec<Bytes>, timeout: Duration) -> Vec<ProposalResult> {
+        let deadline = Instant::now() + timeout;
+        let count = commands.len();
+        let sizes: Vec<usize> = commands.iter().map(Bytes::len).collect();
+        let permit = match self.inflight.acquire(&sizes, timeout).await {
+            Ok(permit) => permit,
+            Err(reason) => return vec![ProposalResult::Busy(reason); count],
+        };
+
+        let responses = match self.raft.client_write_many(commands.into_iter().map(Command)).await {
+            Ok(responses) => responses,
+            Err(fatal) => stream::once(future::ready(Err(fatal))).boxed(),
+        };
+        let batch = Batch { responses, remaining: count, _permit: permit };
+        let mut pending = PendingBatch::new(batch, &self.abandoned);
+
+        let mut results = Vec::with_capacity(count);
+        for _ in 0..count {
+            results.push(pending.next_result(deadline).await);
         }
         if Mutant::active(self.mutant) == Some(Mutant::WaitForAll) {
             self.wait_for_all(&results, deadline).await;
@@ -294,8 +282,8 @@ impl RaftNode {
         drop(replicated.await);
     }
 
-    /// Checks that a command may be proposed now and reserves in-flight capacity for it.
-    fn admit(&self, command: &Bytes) -> Result<InflightPermit<'_>, ProposalResult> {
+    /// Checks that a command may be proposed now.
+    fn check_proposal(&self, command: &Bytes) -> Result<(), ProposalResult> {
         let leader = self.leader();
         if leader != Some(self.node()) {
             return Err(ProposalResult::NotLeader(leader));
@@ -312,7 +300,7 @@ impl RaftNode {
         if let Some(reason) = rejection.filter(|_| !codec::is_allowed_on_low_disk(command)) {
             return Err(ProposalResult::Busy(reason.to_string()));
         }
-        self.inflight.try_acquire(command.len()).map_err(ProposalResult::Busy)
+        Ok(())
     }
 
     /// Obtains the index for a linearizable read from the current leader.
@@ -381,28 +369,5 @@ impl RaftNode {
             unconfirmed,
             wall_time: Some(crate::host::wall_time().0),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures::channel::mpsc;
-    use openraft::raft::WriteResponse;
-
-    use super::*;
-    use crate::raft::types::Reply;
-    use crate::raft::wire::log_id;
-
-    /// Otherwise a late response would be attributed to the next write.
-    #[tokio::test]
-    async fn results_after_timeout_are_unknown() {
-        let (mut raft, results) = mpsc::channel(2);
-        let mut responses = Some(results);
-        let soon = Instant::now() + Duration::from_millis(5);
-        assert!(matches!(next_result(&mut responses, soon).await, ProposalResult::Unknown(_)));
-        let response = Reply(Some(Outcome::Applied { version: 1 }));
-        let _ = raft.try_send(Ok(Ok(WriteResponse { log_id: log_id(1, 1), response })));
-        let later = Instant::now() + Duration::from_secs(60);
-        assert!(matches!(next_result(&mut responses, later).await, ProposalResult::Unknown(_)));
     }
 }

@@ -70,7 +70,7 @@ impl RaftNode {
         let _guard = self.lock_membership().await?;
         let checked = self.confirmed_membership().await?;
         let membership = checked.membership();
-        check_replacement(membership, id, replaces)?;
+        self.check_replacement(membership, id, replaces)?;
         match membership.get_node(&id) {
             Some(peer) if peer.address == *address => return Ok(AdminOutcome::Done(id)),
             Some(peer) => {
@@ -171,7 +171,7 @@ impl RaftNode {
         &self,
         Promotion { id, replaces }: Promotion,
     ) -> Result<AdminOutcome, AdminOutcome> {
-        let _guard = self.lock_membership().await?;
+        let guard = self.lock_membership().await?;
         let checked = self.confirmed_membership().await?;
         let membership = checked.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
@@ -180,7 +180,7 @@ impl RaftNode {
             let member_ids = membership.nodes().map(|(id, _)| id);
             return Err(AdminOutcome::Rejected(not_a_member(id, member_ids)));
         }
-        check_replacement(membership, id, replaces)?;
+        self.check_replacement(membership, id, replaces)?;
         if voters.contains(&id) {
             return Ok(AdminOutcome::Done(id));
         }
@@ -213,12 +213,79 @@ impl RaftNode {
         if let Some(outgoing) = outgoing {
             new_voters.remove(&outgoing);
         }
+
+        // A broken link takes seconds to time out, and must not hold up the learner's removal. The
+        // precondition of the change detects any other change in between.
+        drop(guard);
+        let mut responding = new_voters.clone();
+        responding.retain(|voter| !unreachable.contains_key(voter));
+        self.check_links(id, &responding).await?;
+        let _guard = self.lock_membership().await?;
+
         self.check_new_voters(&voters, &new_voters, &unreachable).await?;
         let mut changes = vec![Change::AddVoterIds(BTreeSet::from([id]))];
         changes.extend(outgoing.map(|outgoing| removal(outgoing, &voters)));
         self.change_membership(Change::Batch(changes), &checked).await?;
         tracing::info!(id, replaces, "learner promoted");
         Ok(AdminOutcome::Done(id))
+    }
+
+    /// Checks that a learner and each of `voters` can connect to each other. Otherwise, its vote
+    /// would not help to replace the leader.
+    async fn check_links(
+        &self,
+        learner: NodeId,
+        voters: &BTreeSet<NodeId>,
+    ) -> Result<(), AdminOutcome> {
+        let probes = self.probe_links_between(voters).await;
+
+        let mut broken = Vec::new();
+        for &voter in voters {
+            if !probes.reaches(learner, voter) {
+                broken.push(format!("node {learner} cannot reach node {voter}"));
+            }
+            if !probes.reaches(voter, learner) {
+                broken.push(format!("node {voter} cannot reach node {learner}"));
+            }
+        }
+        if broken.is_empty() {
+            return Ok(());
+        }
+        Err(AdminOutcome::Unavailable(format!(
+            "{}: check the firewalls, the certificates and the path MTU",
+            broken.join(", ")
+        )))
+    }
+
+    /// Rejects a replacement that would only remove a member, or only add one.
+    fn check_replacement(
+        &self,
+        membership: &MembershipConfig,
+        id: NodeId,
+        replaces: NodeId,
+    ) -> Result<(), AdminOutcome> {
+        if id == replaces {
+            return Err(AdminOutcome::Rejected(format!(
+                "node {id} cannot replace itself: node IDs are never reused, so give the new node \
+                 another --node-id"
+            )));
+        }
+
+        let is_voter = membership.voter_ids().any(|voter| voter == id);
+        let replaces_member = membership.get_node(&replaces).is_some();
+        if is_voter && replaces_member {
+            return Err(AdminOutcome::Rejected(format!(
+                "node {id} is already a voter, so it cannot replace node {replaces}: start a new \
+                 node, or shrink the cluster with `higuma cluster remove`"
+            )));
+        }
+
+        // A node that has been removed is accepted, so that a replacement can be repeated.
+        if replaces != 0 && !replaces_member && !self.applied.borrow().removed.contains(replaces) {
+            let member_ids = membership.nodes().map(|(id, _)| id);
+            return Err(AdminOutcome::Rejected(not_a_member(replaces, member_ids)));
+        }
+        Ok(())
     }
 
     /// Removes a node from the cluster.
@@ -246,7 +313,7 @@ impl RaftNode {
             self.check_new_voters(&voters, &new_voters, &unreachable).await?;
         }
         if id == self.node() {
-            if !self.can_elect_leader(&new_voters) {
+            if !self.probe_all_links().await.can_elect_leader(&new_voters) {
                 let reason = "the remaining voters cannot reach each other".to_owned();
                 return Err(AdminOutcome::Rejected(reason));
             }
@@ -446,29 +513,6 @@ impl AdminOutcome {
             other => other,
         }
     }
-}
-
-/// Rejects a replacement that would only remove a member.
-fn check_replacement(
-    membership: &MembershipConfig,
-    id: NodeId,
-    replaces: NodeId,
-) -> Result<(), AdminOutcome> {
-    if id == replaces {
-        return Err(AdminOutcome::Rejected(format!(
-            "node {id} cannot replace itself: node IDs are never reused, so give the new node \
-             another --node-id"
-        )));
-    }
-
-    let is_voter = membership.voter_ids().any(|voter| voter == id);
-    if is_voter && membership.get_node(&replaces).is_some() {
-        return Err(AdminOutcome::Rejected(format!(
-            "node {id} is already a voter, so it cannot replace node {replaces}: start a new node, \
-             or shrink the cluster with `higuma cluster remove`"
-        )));
-    }
-    Ok(())
 }
 
 fn is_valid_address(text: &str) -> bool {

@@ -297,6 +297,16 @@ impl raft_server::Raft for Service {
         Ok(Response::new(self.validate_request(&request)?.status()))
     }
 
+    async fn probe_peers(
+        &self,
+        request: Request<proto::ProbePeersRequest>,
+    ) -> Result<Response<proto::ProbePeersReply>, Status> {
+        let raft_node = self.validate_request(&request)?;
+        let peers = request.into_inner().peers.into_iter().collect();
+        let reached = raft_node.probe_connections(&peers).await;
+        Ok(Response::new(proto::ProbePeersReply { reached: reached.into_iter().collect() }))
+    }
+
     async fn ask(
         &self,
         request: Request<proto::AskRequest>,

@@ -29,7 +29,15 @@ impl Store {
             return ProposalResult::NotLeader(None);
         }
 
-        match self.raft_node().forwarder.propose(command.clone(), timeout).await {
+        // The link to the leader can be as narrow as the leader's links.
+        let started = Instant::now();
+        let permit = match self.raft_node().inflight.acquire(&[command.len()], timeout).await {
+            Ok(permit) => permit,
+            Err(reason) => return ProposalResult::Busy(reason),
+        };
+        let timeout = timeout.saturating_sub(started.elapsed());
+
+        match self.raft_node().forwarder.propose(command.clone(), permit, timeout).await {
             ForwardResult::Completed(result) => result,
             ForwardResult::UnaryOnly => self.forward_unary(leader, command, timeout).await,
         }

@@ -342,6 +342,53 @@ async fn health_shows_follower_whose_large_packets_are_dropped() {
     wait_for_tolerance(store, 1).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn link_probes_find_fault_before_leader_does() {
+    let cluster = Cluster::new().await;
+    let leader = cluster.leader().await;
+    let follower = leader % 3 + 1;
+    let other = follower % 3 + 1;
+    let store = &cluster.stores[&leader];
+    wait_for_tolerance(store, 1).await;
+
+    cluster.partitioned.send_replace(Partition::LargePackets(follower));
+    let status = store.probe_cluster().await.cluster;
+
+    assert_eq!(status.health.failure_tolerance, Some(0));
+    assert!(status.health.members[&follower].unreachable_peers.contains(&other), "{status:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelled_writes_still_count_as_in_flight() {
+    let cluster = Cluster::new().await;
+    let leader = cluster.leader().await;
+    let store = &cluster.stores[&leader];
+    let spec = format!(r#"{{"padding":"{}"}}"#, "x".repeat(900_000));
+    let mut large_writes = Vec::new();
+    for number in 1..=5 {
+        large_writes.push(put(number, &format!("m{number}"), &spec));
+    }
+    let supported = store.local_state().supported_versions.newest;
+    let mut snapshots = store.watch();
+    snapshots.wait_for(|snapshot| snapshot.cluster_version() == supported).await.unwrap();
+    let before = store.local_state().last_index;
+
+    cluster.partitioned.send_replace(Partition::Node(leader));
+    for write in &large_writes {
+        let result = timeout(Duration::from_millis(200), store.write(write)).await;
+        assert!(!matches!(result, Ok(Ok(_))), "the leader is partitioned");
+    }
+    let appended = store.local_state().last_index - before;
+    assert!(appended <= 1, "{appended} large entries are in flight");
+
+    cluster.partitioned.send_replace(Partition::None);
+    let write = async || store.write(&large_writes[4]).await;
+    poll_until("the capacity to be released", TIMEOUT, write, Result::is_ok)
+        .await
+        .unwrap()
+        .unwrap();
+}
+
 /// The number of in-flight writes during a fault. They do not fit in one message.
 const CONCURRENT_WRITES: u64 = 300;
 

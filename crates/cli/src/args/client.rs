@@ -39,7 +39,7 @@ pub(crate) struct Connection {
     /// Request timeout across all servers (90s, 5m, 1h)
     ///
     /// A cluster without a leader is retried for 3 s, or for a third of this time if that is longer.
-    /// Each server gets an equal share, which doubles after a round of retries that used it up.
+    /// Each server gets an equal share, or all of it for an inspection or a change to the cluster.
     /// The timeout of a command's wait may be exceeded by one request.
     #[arg(long, value_name = "DURATION", env = "HIGUMA_API_TIMEOUT", default_value = "15s",
         value_parser = duration, hide_short_help = true)]

@@ -113,13 +113,26 @@ impl Client {
 
     /// Sends the request to each server in turn until one responds.
     pub(crate) async fn send(&self, request: &Request) -> Result<ApiResponse, CallError> {
-        self.send_with_retries(request, RETRY_TIMEOUT.min(self.timeout)).await
+        // An equal share for each server, so that one that hangs leaves time for the others.
+        let share = self.timeout / u32::try_from(self.servers.len()).unwrap_or(1);
+        self.send_with_retries(request, share, RETRY_TIMEOUT.min(self.timeout)).await
     }
 
-    /// Like [`send`](Self::send), but retries unavailable servers for at least `retry_timeout`.
-    pub(crate) async fn send_with_retries(
+    /// Like [`send`](Self::send), for an operation of many round trips. An attempt that times out
+    /// cancels the server's work, so each gets the whole timeout. Unavailable servers are retried
+    /// for at least `retry_timeout`.
+    pub(crate) async fn send_slow(
         &self,
         request: &Request,
+        retry_timeout: Duration,
+    ) -> Result<ApiResponse, CallError> {
+        self.send_with_retries(request, self.timeout, retry_timeout).await
+    }
+
+    async fn send_with_retries(
+        &self,
+        request: &Request,
+        share: Duration,
         retry_timeout: Duration,
     ) -> Result<ApiResponse, CallError> {
         let started = Instant::now();
@@ -127,8 +140,6 @@ impl Client {
         let retry_timeout = retry_timeout.max(self.timeout / 3);
         let mut attempts: Vec<Attempt> = Vec::new();
         let mut unknown = false;
-        // An equal share for each server, so that one that hangs leaves time for the others.
-        let mut share = self.timeout / u32::try_from(self.servers.len()).unwrap_or(1);
         loop {
             attempts.clear();
             let round_started = Instant::now();
@@ -175,12 +186,6 @@ impl Client {
                     true => CallError::OutcomeUnknown { request: request.summary(), attempts },
                     false => request.unavailable(attempts),
                 });
-            }
-
-            // An attempt that times out cancels the server's work, so a slow operation would never
-            // finish if every round had the same limit.
-            if round_started.elapsed() >= share {
-                share = self.timeout.min(share * 2);
             }
             tokio::time::sleep(delay).await;
         }

@@ -133,13 +133,13 @@ async fn longer_timeout_waits_for_a_longer_election() {
 }
 
 #[tokio::test]
-async fn retries_wait_longer_for_slow_operation() {
-    // Each of the four servers gets 750 ms at first.
+async fn slow_operation_gets_whole_timeout() {
+    // Otherwise, each of the four servers would get 750 ms.
     let slow = FakeServer::serve(vec![Action::Slow(Duration::from_secs(1)); 20]);
     let mut servers = vec![slow.addr];
     servers.resize_with(4, higuma_testkit::free_addr);
     let client = Client { timeout: Duration::from_secs(3), ..client(&servers) };
-    client.send_with_retries(&put(), Duration::from_secs(15)).await.unwrap();
+    client.send_slow(&put(), Duration::from_secs(15)).await.unwrap();
 }
 
 #[tokio::test]

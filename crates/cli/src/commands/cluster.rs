@@ -18,10 +18,12 @@ pub(crate) async fn cluster(command: &ClusterCommand) -> Result<(), Failure> {
     match command {
         ClusterCommand::Status(StatusArgs { wait, output, connection }) => {
             let client = Session::open(connection)?.client;
-            if let Some(timeout) = wait {
-                wait_until_healthy(&client, *timeout).await?;
+            match wait {
+                Some(timeout) => {
+                    print_status(&wait_until_healthy(&client, *timeout).await?, *output)
+                }
+                None => show(&client, *output).await,
             }
-            show(&client, *output).await
         }
         ClusterCommand::TransferLeader(args) => transfer_leader(args).await,
         ClusterCommand::Add(args) => members::add(args).await,
@@ -34,24 +36,33 @@ pub(crate) async fn cluster(command: &ClusterCommand) -> Result<(), Failure> {
 
 /// Prints the status reported by each node.
 pub(super) async fn show(client: &Client, format: Format) -> Result<(), Failure> {
-    let cluster = client.send(&Request::get(&["_cluster"])).await?.body;
+    let cluster = client.send(&probed_status_request()).await?.body;
+    print_status(&cluster, format)
+}
+
+/// Returns a request for the status that counts only the links that work now.
+fn probed_status_request() -> Request {
+    Request::get(&["_cluster"]).query("probe", "true").inspection()
+}
+
+fn print_status(cluster: &Value, format: Format) -> Result<(), Failure> {
     match format {
-        Format::Table => print(status(&cluster)),
-        format => print(output::value(&cluster, format)?),
+        Format::Table => print(status(cluster)),
+        format => print(output::value(cluster, format)?),
     }
 }
 
-/// Waits until the cluster has a leader, every node has applied all earlier writes, and the newest
-/// cluster version that all nodes support is enabled.
-async fn wait_until_healthy(client: &Client, timeout: Duration) -> Result<(), Failure> {
+/// Waits until the cluster has a leader, all nodes reach each other and have applied all earlier
+/// writes, and the newest cluster version that they support is enabled. Returns that status.
+async fn wait_until_healthy(client: &Client, timeout: Duration) -> Result<Value, Failure> {
     let deadline = Instant::now() + timeout;
     let mut target = None;
     loop {
-        let problem = match client.send(&Request::get(&["_cluster"])).await {
+        let problem = match client.send(&probed_status_request()).await {
             Ok(response) => {
                 let target = *target.get_or_insert_with(|| latest_version(&response.body));
                 match unhealthy_reason(&response.body, target) {
-                    None => return Ok(()),
+                    None => return Ok(response.body),
                     Some(reason) => reason,
                 }
             }

@@ -31,7 +31,7 @@ pub(super) async fn send_change(
     client: &Client,
     request: &Request,
 ) -> Result<ApiResponse, CallError> {
-    client.send_with_retries(request, RETRY_TIMEOUT).await
+    client.send_slow(request, RETRY_TIMEOUT).await
 }
 
 pub(super) async fn add(args: &AddArgs) -> Result<(), Failure> {
@@ -104,21 +104,31 @@ struct NewNode<'a> {
 
 impl NewNode<'_> {
     async fn join(&self, client: &Client, timeout: Duration) -> Result<(), Failure> {
-        if self.has_joined(&fetch_status(client).await?) {
-            return Ok(());
-        }
+        let has_joined = self.has_joined(&fetch_status(client).await?);
+
+        // This validates the arguments even if nothing is left to do.
         let body = json!({"id": self.id, "address": self.address, "replaces": self.replaces});
         send_change(client, &Request::post(&["_cluster", "members"], body)).await?;
+        if has_joined {
+            return Ok(());
+        }
         print(format!("node {} at {} added as a learner", self.id, self.address))?;
         self.catch_up(client, timeout).await?;
         let body = json!({"replaces": self.replaces});
         let id = self.id.to_string();
-        let promoted =
-            send_change(client, &Request::post(&["_cluster", "members", &id, "vote"], body)).await;
-        promoted.map(drop).map_err(|error| {
-            let Failure { exit, message } = error.into();
-            Failure::new(exit, format!("{message}\n{}", self.resume_hint()))
-        })
+        let request = Request::post(&["_cluster", "members", &id, "vote"], body);
+        let Err(error) = send_change(client, &request).await else {
+            return Ok(());
+        };
+
+        // Another operator may have promoted or removed the node.
+        let mut failure = Failure::from(error);
+        if let Ok(cluster) = fetch_status(client).await
+            && member(&cluster, self.id).is_some_and(|node| node["votes"] == false)
+        {
+            failure.message = format!("{}\n{}", failure.message, self.resume_hint());
+        }
+        Err(failure)
     }
 
     /// Returns whether an earlier run already completed the change.
@@ -131,11 +141,18 @@ impl NewNode<'_> {
     async fn catch_up(&self, client: &Client, timeout: Duration) -> Result<(), Failure> {
         let (started, mut last_report) = (Instant::now(), None);
         let mut initial_version = None;
+        let mut was_member = false;
         loop {
             let cluster = fetch_status(client).await?;
             let version = cluster["version"].as_u64().unwrap_or_default();
             let version = *initial_version.get_or_insert(version);
             let learner = member(&cluster, self.id);
+            if learner.is_none() && was_member {
+                let message = format!("node {} was removed before it had caught up", self.id);
+                return Err(Failure::error(message));
+            }
+            was_member = learner.is_some();
+
             let lag = learner.and_then(|member| member["lag"].as_u64());
             // A snapshot of a few large entries can take long, although the lag is small.
             let is_replicating = learner.is_some_and(|member| {

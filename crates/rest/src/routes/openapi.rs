@@ -138,6 +138,7 @@ fn parameter(name: &str) -> Value {
             "A version. Except in a watch, it can be an RFC 3339 time or an age such as `2h`.",
         ),
         "dry-run" => (flag, "Validate without writing."),
+        "probe" => (flag, "First test the disks of the members and the links between them."),
         "strict" => (flag, "Reject unknown fields."),
         "disable-mtls" => (flag, "Allow a change that disables a mesh's mTLS."),
         "bulk" => (flag, "Allow up to 2,048 operations. Requires an administrator."),

@@ -80,6 +80,7 @@ fn server() -> Vec<Route> {
 fn cluster() -> Vec<Route> {
     vec![
         get("/_cluster", ZONES, "Get the Raft members")
+            .query(&["probe"])
             .returns(Content::of::<Cluster>())
             .to(cluster::cluster),
         post("/_cluster/leader", Admin, "Transfer leadership")

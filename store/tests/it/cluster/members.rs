@@ -225,6 +225,10 @@ async fn rejects_invalid_membership_changes() {
         let reason = expect_rejection(admin.promote(id, Some(3)).await);
         assert!(reason.contains(expected), "{reason}");
     }
+    let reason = expect_rejection(admin.add_learner(4, &address, Some(33)).await);
+    assert!(reason.contains("node 33 is not a member"), "{reason}");
+    let reason = expect_rejection(admin.promote(1, Some(33)).await);
+    assert!(reason.contains("node 33 is not a member"), "{reason}");
     let reason = expect_rejection(admin.promote(4, None).await);
     assert!(reason.contains("node 4 is not a member; members are 1, 2, 3"), "{reason}");
     assert!(expect_rejection(admin.remove(9).await).contains("node 9 is not a member"));

@@ -238,6 +238,11 @@ async fn hung_disk_in_idle_cluster_fails_check_and_prevents_removal() -> Result<
     eventually("the disk recovers", || lab.cli("check").ok()).await?;
 
     let strace = hang_disk(&lab, "global-2").await?;
+    lab.cli_at("global-1", "cluster status --wait 1s").fails(3, "node 2: ").await?;
+    drop(strace);
+    eventually("the disk recovers", || lab.cli("check").ok()).await?;
+
+    let strace = hang_disk(&lab, "global-2").await?;
     let remove = lab.cli_at("global-1", "cluster remove 3");
     remove.fails(1, "the cluster would lose quorum").await?.assert_stderr("node 2 (");
     write_policy(&lab, "global-1", "after").await?;
@@ -486,16 +491,105 @@ async fn node_that_cannot_open_connections_is_not_promoted() -> Result<()> {
 }
 
 #[tokio::test]
+async fn node_that_cannot_reach_a_follower_is_not_promoted() -> Result<()> {
+    require!(Namespaces);
+    let lab = Lab::namespaces(Topology::new().globals(3).spare_globals(1)).await?;
+    lab.cli("cluster transfer-leader --to 1").ok().await?;
+    lab.start("global-4").await?;
+    lab.wait_for_log("global-4", "waiting to be added").await?;
+    lab.partition("global-2", "global-4")?;
+
+    let leader = lab.rest("global-1")?;
+    let address = format!("{}:5684", lab.address("global-4")?);
+    let learner = json!({"id": 4, "address": address, "replaces": 3});
+    leader.request("POST", "/_cluster/members", Some(&learner)).await?.ok()?;
+
+    let promotion = json!({"replaces": 3});
+    eventually("the promotion names the broken link", || async {
+        let response = leader.request("POST", "/_cluster/members/4/vote", Some(&promotion)).await?;
+        assert_eq!(response.status, 503, "{}", response.body);
+        ensure!(response.body.contains("node 4 cannot reach node 2"), "{}", response.body);
+        Ok(())
+    })
+    .await?;
+
+    lab.heal()?;
+    let mistyped = lab.cli(&format!("cluster replace 33 --with 4 --address {address}"));
+    mistyped.fails(1, "node 33 is not a member").await?;
+    let replace = lab.cli(&format!("cluster replace 3 --with 4 --address {address}"));
+    replace.prints("node 4 replaced node 3").await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn restarted_node_is_not_healthy_until_it_reaches_all_members() -> Result<()> {
+    require!(Namespaces);
+    let lab = Lab::namespaces(Topology::new().globals(3)).await?;
+    lab.cli("cluster transfer-leader --to 1").ok().await?;
+
+    // The periodic probes need about 20 seconds to report this.
+    lab.kill("global-3").await?;
+    lab.set_links("global-2", "global-3", Link { mtu: Some(1400), ..Link::default() })?;
+    lab.start("global-3").await?;
+
+    let wait = lab.cli_at("global-1", "cluster status --wait 3s");
+    let check = lab.cli_at("global-1", "check");
+    let (wait, check) = tokio::try_join!(wait.exits(3), check.exits(1))?;
+    wait.assert_stderr("waiting for a healthy cluster");
+    check.assert_stdout("the cluster tolerates 0 failures");
+
+    lab.set_links("global-2", "global-3", Link::default())?;
+    lab.cli("cluster status --wait 100s").prints("Health: tolerates 1 failure").await?;
+    lab.finish()
+}
+
+/// Returns a transaction that stores 900 kB.
+fn large_transaction(number: usize) -> Value {
+    let data = "eHh4".repeat(15_000);
+    let mut operations = Vec::new();
+    for part in 0..20 {
+        let name = format!("large-{number}-{part}");
+        let secret = json!({"type": "Secret", "mesh": "default", "name": name, "data": data});
+        operations.push(json!({"put": secret}));
+    }
+    json!({"operations": operations})
+}
+
+#[tokio::test]
+async fn burst_of_large_writes_leaves_no_backlog_on_narrow_links() -> Result<()> {
+    require!(Namespaces);
+    let lab = Lab::namespaces(Topology::new().globals(3).manifests(&[&mesh("default")])).await?;
+    lab.cli("cluster transfer-leader --to 1").ok().await?;
+    let link = Link { bits_per_second: Some(10_000_000), ..Link::default() };
+    lab.set_links("global", "global", link)?;
+
+    // The links need 17 seconds for all of these.
+    let clients = [lab.rest("global-1")?, lab.rest("global-2")?];
+    let transactions: Vec<Value> = (0..24).map(large_transaction).collect();
+    let mut requests = Vec::new();
+    for (transaction, client) in transactions.iter().zip(clients.iter().cycle()) {
+        requests.push(client.request("POST", "/_transactions", Some(transaction)));
+    }
+    for response in futures::future::try_join_all(requests).await? {
+        assert!([200, 503, 504].contains(&response.status), "{}", response.body);
+    }
+
+    write_policy(&lab, "global-1", "at-leader").await?;
+    write_policy(&lab, "global-2", "at-follower").await?;
+    lab.finish()
+}
+
+#[tokio::test]
 async fn leader_stays_if_remaining_voters_cannot_reach_each_other() -> Result<()> {
     require!(Namespaces);
     let lab = Lab::namespaces(Topology::new().globals(3)).await?;
     lab.cli("cluster transfer-leader --to 1").ok().await?;
     lab.partition("global-2", "global-3")?;
-    wait_for_failed_check(&lab, "it cannot reach node 3").await?;
 
     let output = lab.cli_at("global-1", "cluster remove 1").exits(1).await?;
     output.assert_stderr("the remaining voters cannot reach each other");
     assert_eq!(lab.leader("global").await?, "global-1");
+    wait_for_failed_check(&lab, "it cannot reach node 3").await?;
     lab.finish()
 }
 
