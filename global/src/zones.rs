@@ -181,7 +181,7 @@ impl Inbox for ZoneRegistry {
             operations: vec![Operation::Receive(received)],
             options: WriteOptions::default(),
         };
-        let result = self.store.write(&transaction).await;
+        let result = self.store.write_slow(&transaction).await;
         result.map_err(|error| match error {
             WriteError::Rejected(ApplyRejection::StoreMismatch { sender, .. }) => {
                 let reason = store_conflict(&self.store.snapshot(), &zone, sender);

@@ -194,14 +194,22 @@ async fn answer_locally(zone: &Arc<Zone>, query: &Query) -> Reply {
 
 /// Makes a test write and returns the zone's problems. Only the leader knows all of them.
 async fn health(zone: &Zone) -> ZoneHealth {
-    let ProbedCluster { cluster, write_error } = zone.store.probe_cluster().await;
+    let version = zone.store.snapshot().version();
+    let upload = async { zone.global.get()?.upload_problem(version).await };
+    let (probed, upload_problem) = tokio::join!(zone.store.probe_cluster(), upload);
+
+    let ProbedCluster { cluster, write_error } = probed;
     let write_error = write_error.map(|error| error.to_string());
-    let mut health = ZoneHealth { write_error, ..ZoneHealth::default() };
+    let mut health =
+        ZoneHealth { write_error, sync_problem: upload_problem, ..ZoneHealth::default() };
 
     match zone.global.get().and_then(GlobalSync::state) {
         Some(ClientState::Connecting { last_error }) => health.global_error = last_error,
         Some(ClientState::Fenced { reason }) => health.fenced = Some(reason),
-        Some(ClientState::Syncing | ClientState::Synced { .. }) | None => {}
+        Some(ClientState::Syncing) => {
+            health.sync_problem = Some("it is still receiving the global's changes".to_owned());
+        }
+        Some(ClientState::Synced { .. }) | None => {}
     }
 
     for (id, time) in cluster.wall_times() {

@@ -232,6 +232,36 @@ impl Store {
         }
     }
 
+    /// Applies a transaction like [`write`](Self::write), but waits for up to six times as long while
+    /// the leader stays the same. It suits a large transaction that no client waits for: sending it
+    /// again would not make a narrow link faster.
+    ///
+    /// # Errors
+    /// Fails as `write` does.
+    pub async fn write_slow(&self, transaction: &Transaction) -> Result<u64, WriteError> {
+        let leader = self.leader();
+        let reason = match self.write(transaction).await {
+            Err(WriteError::Unknown(reason)) => reason,
+            result => return result,
+        };
+
+        let mut applied = self.raft_node().applied.clone();
+        let outcome = async {
+            let state = applied.wait_for(|state| state.snapshot.result(&transaction.id).is_some());
+            state.await.ok()?.snapshot.result(&transaction.id).cloned()
+        };
+        let outcome = tokio::select! {
+            biased;
+            outcome = outcome => outcome,
+            _ = self.leader_changed(leader) => None,
+            () = tokio::time::sleep(self.timers().request_timeout() * 5) => None,
+        };
+        match outcome {
+            Some(outcome) => write_result(outcome, Some(reason)),
+            None => Err(WriteError::Unknown(reason)),
+        }
+    }
+
     /// Commits an entry that changes nothing, along the path that every write takes. Concurrent
     /// callers share one entry.
     ///

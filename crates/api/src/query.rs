@@ -144,6 +144,8 @@ messages! {
         pub global_error: Option<String>,
         /// The reason the zone is fenced, if it is.
         pub fenced: Option<String>,
+        /// Describes the changes that have not been exchanged with the global control plane in time.
+        pub sync_problem: Option<String>,
         /// The error of a test write, if it failed.
         pub write_error: Option<String>,
         /// By replica ID, the reason why that replica cannot help to commit a write or to elect a leader.

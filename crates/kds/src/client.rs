@@ -107,7 +107,9 @@ pub fn client(
         pinned: config.pinned,
         snapshots: config.snapshots.clone(),
     };
-    let (adoption, adopt_requests) = Adoption::new(previewer.clone(), states, dialer.clone());
+    let acknowledged = watch::Sender::new(None);
+    let (adoption, adopt_requests) =
+        Adoption::new(previewer.clone(), states, acknowledged.subscribe(), dialer.clone());
     let session = Session {
         previewer,
         inbox: config.inbox,
@@ -117,7 +119,7 @@ pub fn client(
         position: None,
         adoption: None,
         synced_kinds: BTreeSet::new(),
-        caught_up: false,
+        acknowledged,
     };
     let stop = config.stop;
     let task = async move {
@@ -140,8 +142,8 @@ struct Session {
     /// Kinds that this process has fully synced up to its position. Other kinds may lack older
     /// resources, because an earlier version of the zone or the global did not support them.
     synced_kinds: BTreeSet<Kind>,
-    /// Whether the last connection brought the global up to date.
-    caught_up: bool,
+    /// The latest version of the zone that the global has acknowledged on the last connection.
+    acknowledged: watch::Sender<Option<u64>>,
 }
 
 impl Session {
@@ -157,7 +159,8 @@ impl Session {
                 Err(disconnect) = self.sync(&dialer) => disconnect,
             };
             // Keep backing off if only the global-to-zone direction works.
-            if self.caught_up && matches!(*self.state.borrow(), ClientState::Synced { .. }) {
+            let was_acknowledged = self.acknowledged.borrow().is_some();
+            if was_acknowledged && matches!(*self.state.borrow(), ClientState::Synced { .. }) {
                 backoff = reconnect_backoff();
             }
             let Some(disconnect) = self.retry_adoption(disconnect, dialer.len()) else { continue };
@@ -249,8 +252,8 @@ impl Session {
 
     /// Runs both streams and the report loop until one of them fails.
     async fn sync(&mut self, dialer: &Dialer) -> Result<std::convert::Infallible, Disconnect> {
-        let caught_up = &mut self.caught_up;
-        *caught_up = false;
+        let acknowledged = &self.acknowledged;
+        acknowledged.send_replace(None);
         let channel: Channel = dialer.connect().await?;
         let local = self.previewer.snapshots.borrow().clone();
         let store = local.cluster();
@@ -283,7 +286,7 @@ impl Session {
                 return Err(Disconnect::Failed("global-to-zone stream closed".to_owned()));
             }
             let (snapshots, channel) = (snapshots.clone(), channel.clone());
-            up::run(zone, snapshots, &*self.inbox, channel, caught_up).await
+            up::run(zone, snapshots, &*self.inbox, channel, acknowledged).await
         };
         // Report only to a global that has admitted this zone.
         let reports = async {

@@ -30,15 +30,19 @@ use crate::proto::higuma::commit::{ResumeMode, Step};
 use crate::wire::Direction;
 use comparison::Comparison;
 pub use comparison::ComparisonResult;
-use contents::{Contents, Inventory, Remainder, Scope};
+use contents::{BatchLimits, Contents, Inventory, Remainder, Scope};
 use phase::{PendingDiff, Phase};
 use rejections::Rejections;
 use resume::resume_mode;
 pub use state::{SendError, StreamState};
 
 /// Size up to which versions are packed into one batch, leaving space for response framing. A
-/// single version may use the full batch size.
+/// larger version is split, or may use the full batch size if the receiver does not support that.
 const BATCH_TARGET_BYTES: usize = MAX_BATCH_BYTES - (32 << 10);
+
+/// Size up to which versions are packed into one batch for the global. Every other write there waits
+/// while a batch is replicated, and 1 % loss slows a link between regions to about 100 kB/s.
+const GLOBAL_BATCH_TARGET_BYTES: usize = 96 << 10;
 
 /// Maximum stored length of a receiver's fence reason. Higuma's own reasons are shorter.
 const MAX_FENCE_CHARS: usize = 1000;
@@ -65,8 +69,7 @@ pub struct Sender {
     comparison: Comparison,
     last_nonce: u64,
     rejections: Rejections,
-    /// Defaults to [`BATCH_TARGET_BYTES`].
-    batch_limit: usize,
+    batch_limits: BatchLimits,
 }
 
 impl Sender {
@@ -76,6 +79,10 @@ impl Sender {
         // with its inventory on every stream.
         let to_global = matches!(direction, Direction::ToGlobal(_));
         let synced_kinds = to_global.then(|| direction.kinds_except_policies());
+        let batch_limits = BatchLimits {
+            pack_bytes: if to_global { GLOBAL_BATCH_TARGET_BYTES } else { BATCH_TARGET_BYTES },
+            split_bytes: BATCH_TARGET_BYTES,
+        };
         Self {
             direction,
             snapshot,
@@ -89,7 +96,7 @@ impl Sender {
             comparison: Comparison::None,
             last_nonce: 0,
             rejections: Rejections::default(),
-            batch_limit: BATCH_TARGET_BYTES,
+            batch_limits,
         }
     }
 
@@ -104,7 +111,8 @@ impl Sender {
 
     #[cfg(test)]
     pub(crate) fn with_batch_limit(self, batch_limit: usize) -> Self {
-        Self { batch_limit, ..self }
+        let batch_limits = BatchLimits { pack_bytes: batch_limit, split_bytes: batch_limit };
+        Self { batch_limits, ..self }
     }
 
     /// Updates the local state. Older snapshots are ignored.
@@ -339,7 +347,8 @@ impl Sender {
         let allow_split = self.synced_kinds.is_some()
             && (matches!(self.direction, Direction::ToZone(_))
                 || self.kinds.iter().any(|kind| kind.info().is_target_ref_policy()));
-        let (contents, remainder) = diff.take_batch(&self.direction, self.batch_limit, allow_split);
+        let (contents, remainder) =
+            diff.take_batch(&self.direction, self.batch_limits, allow_split);
         let (to, next) = match remainder {
             Remainder::Empty => (state.version(), synced_phase(state)),
             Remainder::After(to) if to < listed => (to, Phase::ContinuingList { from: to, listed }),

@@ -6,6 +6,7 @@ mod latest;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::join_all;
 use higuma_api::check::{Check, Checks, Finding, Status};
@@ -15,6 +16,7 @@ use higuma_api::query::{Query, QueryError, Versions, ZoneHealth};
 use higuma_model::spec::ZoneInsight;
 use higuma_model::{Key, Kind, Role, Snapshot, unmatched_references};
 use higuma_store::{ProbedCluster, WriteError};
+use tokio::time::Instant;
 
 use crate::api::{Api, now};
 use crate::error::ApiError;
@@ -36,6 +38,9 @@ const SLOW_MEMBER_MS: f64 = 1_000.0;
 const MIN_FREE_QUOTA: u64 = 1 << 10;
 /// The length to which a problem that a zone reports is shortened.
 const MAX_PROBLEM_CHARS: usize = 300;
+/// How long the zones have to receive the changes that preceded the check.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
+const DELIVERY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type HealthReply = Result<ZoneHealth, QueryError>;
 
@@ -64,7 +69,7 @@ async fn measure(api: &Api) -> Result<Measurement, ApiError> {
     });
     let (probed, (), versions, health, global_access, policies) = tokio::join!(
         api.store.probe_cluster(),
-        api.progress.refresh(),
+        wait_for_delivery(api, state.version()),
         versions(api, &state),
         zone_health(api, &state),
         global_access::check(api, &state),
@@ -90,7 +95,7 @@ async fn measure(api: &Api) -> Result<Measurement, ApiError> {
         summarize(
             "zones",
             "every zone is online and in sync",
-            [zones(api, &propagation, health), global_access].concat(),
+            [zones(api, state.version(), &propagation, health), global_access].concat(),
         ),
         summarize(
             "ingresses",
@@ -114,6 +119,25 @@ async fn measure(api: &Api) -> Result<Measurement, ApiError> {
         ),
     ];
     Ok(Measurement { version: state.version(), checks })
+}
+
+/// Refreshes the progress of the zones until they have received the global's `version`, or time is up.
+async fn wait_for_delivery(api: &Api, version: u64) {
+    let deadline = Instant::now() + DELIVERY_TIMEOUT;
+    loop {
+        api.progress.refresh().await;
+        let zones = progress::propagation(api).zones;
+        let is_delivered = !zones.values().any(|zone| is_behind(api, zone, version));
+        if is_delivered || Instant::now() >= deadline {
+            return;
+        }
+        tokio::time::sleep(DELIVERY_POLL_INTERVAL).await;
+    }
+}
+
+/// Returns whether a zone that syncs from this global lacks changes up to `version`.
+fn is_behind(api: &Api, zone: &ZoneProgress, version: u64) -> bool {
+    api.role == Role::Global && zone.fenced.is_none() && !zone.up_to_date && zone.received < version
 }
 
 /// Builds a check that lists the worst findings.
@@ -262,9 +286,18 @@ fn global_link(name: &str, health: HealthReply) -> Option<Finding> {
     if let Some(reason) = &health.fenced {
         return Some(fenced(name, reason));
     }
-    let message = format!("cannot sync with the global control plane: {}", health.global_error?);
+    let Some(error) = health.global_error else {
+        return Some(out_of_sync(name, &health.sync_problem?));
+    };
+    let message = format!("cannot sync with the global control plane: {error}");
     let fix = "proxies keep working, but policies and other zones are not updated until it is back";
     Some(finding(Status::Fail, message, fix))
+}
+
+fn out_of_sync(name: &str, problem: &str) -> Finding {
+    let message = format!("zone {name} is not in sync: {}", shorten(problem));
+    let fix = "check again after a large change or an outage; otherwise, see the zone's log";
+    finding(Status::Fail, message, fix)
 }
 
 fn unknown_health(name: &str, error: &QueryError) -> Finding {
@@ -307,6 +340,7 @@ fn replicas(name: &str, progress: &ZoneProgress, health: Option<&ZoneHealth>) ->
 
 fn zones(
     api: &Api,
+    version: u64,
     propagation: &Propagation,
     mut health: BTreeMap<String, HealthReply>,
 ) -> Vec<Finding> {
@@ -348,6 +382,17 @@ fn zones(
             }
         };
         findings.extend(replicas(name, zone, health));
+
+        if is_behind(api, zone, version) {
+            let received = zone.received;
+            let problem =
+                format!("it has the global's changes up to version {received} of {version}");
+            findings.push(out_of_sync(name, &problem));
+        } else if let Some(health) = health.filter(|health| health.fenced.is_none())
+            && let Some(problem) = &health.sync_problem
+        {
+            findings.push(out_of_sync(name, problem));
+        }
     }
     findings
 }

@@ -195,8 +195,8 @@ impl HttpServer {
         self
     }
 
-    /// Sizes the HTTP/2 windows to the bandwidth-delay product, so that a large request does not
-    /// queue up ahead of the client's pings on a narrow link.
+    /// Sizes the HTTP/2 windows to the bandwidth-delay product and buffers little unsent data, so
+    /// that a large message does not queue up ahead of the pings on a narrow link.
     #[must_use]
     pub fn adaptive_window(mut self) -> Self {
         self.limits.adaptive_window = true;

@@ -1,6 +1,7 @@
 //! Sync from the global control plane, and reporting of the sync state.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use higuma_api::query::GlobalAccess;
 use higuma_kds::inbox::ZoneReport;
@@ -17,6 +18,9 @@ use crate::zone::Zone;
 /// Handle to the running KDS client; `None` unless this replica is the leader.
 pub(crate) type SyncState = watch::Receiver<Option<Arc<Adoption>>>;
 
+/// How long a health check waits for the global to store the changes of the zone.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Configuration and outputs of the KDS client.
 pub(crate) struct GlobalSync {
     /// KDS addresses of the global nodes.
@@ -32,6 +36,25 @@ impl GlobalSync {
     /// Returns the state of the connection, or `None` if this replica is not the leader.
     pub(crate) fn state(&self) -> Option<ClientState> {
         self.sync_state.borrow().as_ref().map(|adoption| adoption.state())
+    }
+
+    /// Waits briefly for the global to store the zone's changes up to `version`, and describes how far
+    /// it is behind if it does not.
+    pub(crate) async fn upload_problem(&self, version: u64) -> Option<String> {
+        let client = self.sync_state.borrow().clone()?;
+        let mut acknowledged = client.acknowledged_versions();
+
+        let caught_up = acknowledged.wait_for(|acknowledged| *acknowledged >= Some(version));
+        if tokio::time::timeout(UPLOAD_TIMEOUT, caught_up).await.is_ok() {
+            return None;
+        }
+        let acknowledged = *acknowledged.borrow();
+        Some(match acknowledged {
+            Some(stored) => {
+                format!("the global has its changes up to version {stored} of {version}")
+            }
+            None => format!("the global has not acknowledged its changes up to version {version}"),
+        })
     }
 
     /// Returns whether this replica could sync `zone` from any global node.

@@ -228,7 +228,8 @@ impl RaftNode {
             return rejections.into_iter().flatten().collect();
         }
 
-        let mut proposed = self.append_batch(valid, timeout).await.into_iter();
+        // Boxed to keep the futures of all callers within the compiler's depth limit.
+        let mut proposed = self.append_batch(valid, timeout).boxed().await.into_iter();
         let mut results = Vec::with_capacity(rejections.len());
         for rejection in rejections {
             results.extend(rejection.or_else(|| proposed.next()));

@@ -127,6 +127,10 @@ impl fmt::Display for MemberNames {
     }
 }
 
+/// The most data that waits to be sent in the TLS layer, and in the kernel. A ping cannot overtake it,
+/// so with the default buffers, one large entry on a slow link would time out the connection.
+const MAX_UNSENT_BYTES: u16 = 16 << 10;
+
 /// A TLS connector for one member.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerConnector {
@@ -150,7 +154,11 @@ impl PeerConnector {
         let addresses = higuma_resolver::resolve(&host, port).await?;
         let stream = TcpStream::connect(&addresses[..]).await?;
         stream.set_nodelay(true)?;
-        let stream = TlsConnector::from(self.config).connect(server, stream).await?;
+        #[cfg(target_os = "linux")]
+        socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES.into())?;
+
+        let mut stream = TlsConnector::from(self.config).connect(server, stream).await?;
+        stream.get_mut().1.set_buffer_limit(Some(MAX_UNSENT_BYTES.into()));
         if let Some(names) = &self.names {
             let (identity, to) =
                 (PeerIdentity::from_chain(stream.get_ref().1.peer_certificates()), self.to);

@@ -359,6 +359,25 @@ async fn link_probes_find_fault_before_leader_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn slow_write_outlasts_request_timeout() {
+    let cluster = Cluster::new().await;
+    let follower = cluster.leader().await % 3 + 1;
+    let store = &cluster.stores[&follower];
+    store.write(&put_numbered(1)).await.expect("a follower forwards to the leader");
+
+    // The follower can forward writes, but receives no entries.
+    cluster.partitioned.send_replace(Partition::Inbound(follower));
+    let slow = put_numbered(2);
+    let heal_after_timeout = async {
+        store.write(&put_numbered(3)).await.expect_err("the write times out");
+        cluster.partitioned.send_replace(Partition::None);
+    };
+
+    let (written, ()) = tokio::join!(store.write_slow(&slow), heal_after_timeout);
+    written.expect("the entry arrives late");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn cancelled_writes_still_count_as_in_flight() {
     let cluster = Cluster::new().await;
     let leader = cluster.leader().await;

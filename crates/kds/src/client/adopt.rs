@@ -92,6 +92,7 @@ pub(super) struct Previewer {
 pub struct Adoption {
     previewer: Previewer,
     states: watch::Receiver<ClientState>,
+    acknowledged: watch::Receiver<Option<u64>>,
     requests: mpsc::Sender<AdoptRequest>,
     /// The lock serializes previews and adoptions.
     inner: Mutex<AdoptionState>,
@@ -109,16 +110,23 @@ impl Adoption {
     pub(super) fn new(
         previewer: Previewer,
         states: watch::Receiver<ClientState>,
+        acknowledged: watch::Receiver<Option<u64>>,
         dialer: Dialer,
     ) -> (Self, mpsc::Receiver<AdoptRequest>) {
         let (requests, queue) = mpsc::channel(1);
         let inner = Mutex::new(AdoptionState { dialer, previewed: None, adopted: None });
-        (Self { previewer, states, requests, inner }, queue)
+        (Self { previewer, states, acknowledged, requests, inner }, queue)
     }
 
     /// Returns the current connection state.
     pub fn state(&self) -> ClientState {
         self.states.borrow().clone()
+    }
+
+    /// Subscribes to the version up to which the global has the zone's changes. It is `None` until
+    /// the first acknowledgment on each connection.
+    pub fn acknowledged_versions(&self) -> watch::Receiver<Option<u64>> {
+        self.acknowledged.clone()
     }
 
     /// Lists the global's resources and returns the changes that adoption would make.

@@ -19,13 +19,13 @@ use crate::{SendError, Sender, StreamState};
 /// Delay before retrying a failed read index request while the stream is held.
 const READ_INDEX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Runs the stream. Sets `caught_up` once the global has acknowledged the zone's state.
+/// Runs the stream, and publishes each version of the zone that the global has `acknowledged`.
 pub(super) async fn run(
     zone: &Arc<str>,
     mut snapshots: watch::Receiver<Arc<Snapshot>>,
     inbox: &dyn Inbox,
     channel: Channel,
-    caught_up: &mut bool,
+    acknowledged: &watch::Sender<Option<u64>>,
 ) -> Result<Infallible, Disconnect> {
     let (responses, queue) = mpsc::channel(QUEUE_CAPACITY);
     let mut call = tonic::Request::new(ReceiverStream::new(queue));
@@ -54,7 +54,9 @@ pub(super) async fn run(
                 Some(request) => {
                     let sending = sender.state() == StreamState::Sending;
                     sender.receive(&request)?;
-                    *caught_up |= sending && matches!(sender.state(), StreamState::Applied(_));
+                    if sending && let StreamState::Applied(version) = sender.state() {
+                        acknowledged.send_replace(Some(version));
+                    }
                 }
                 None => return Err(Disconnect::Failed("stream closed by the global node".to_owned())),
             },

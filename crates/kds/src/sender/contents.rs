@@ -157,6 +157,15 @@ impl Contents {
     }
 }
 
+/// The sizes at which a batch ends.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct BatchLimits {
+    /// Further versions are added up to this size.
+    pub(super) pack_bytes: usize,
+    /// A single version is split at this size.
+    pub(super) split_bytes: usize,
+}
+
 impl Diff {
     /// Groups items by version. A Mesh moves up to the version of its earliest resource, so that a
     /// receiver never has a policy without its Mesh. Resending it later is harmless.
@@ -199,12 +208,12 @@ impl Diff {
         })
     }
 
-    /// Takes as many versions as fit in `max_bytes`, and at least one. If `allow_split` is set,
+    /// Takes as many versions as the `limits` allow, and at least one. If `allow_split` is set,
     /// takes only part of an oversized version.
     pub(super) fn take_batch(
         mut self,
         direction: &Direction,
-        max_bytes: usize,
+        limits: BatchLimits,
         allow_split: bool,
     ) -> (Contents, Remainder) {
         let mut contents: Option<Contents> = None;
@@ -216,7 +225,7 @@ impl Diff {
             let mut current = Contents { last_version: version, ..Contents::default() };
             for index in 0..items.len() {
                 let single = Contents::new(direction, version, &items[index]);
-                let limit = if may_split && index > 0 { max_bytes } else { usize::MAX };
+                let limit = if may_split && index > 0 { limits.split_bytes } else { usize::MAX };
                 if !current.try_merge(single, limit) {
                     self.0.insert(version, items.split_off(index));
                     return (current, Remainder::MidVersion(self));
@@ -225,7 +234,7 @@ impl Diff {
             match &mut contents {
                 None => contents = Some(current),
                 Some(batch) => {
-                    if !batch.try_merge(current, max_bytes) {
+                    if !batch.try_merge(current, limits.pack_bytes) {
                         let last_version = batch.last_version;
                         return (contents.unwrap_or_default(), Remainder::After(last_version));
                     }

@@ -51,6 +51,9 @@ impl Connection {
     pub(super) async fn serve(self, stream: TcpStream) -> anyhow::Result<()> {
         stream.set_nodelay(true).context("nodelay")?;
         keep_alive(&stream).context("keep-alive")?;
+        if self.limits.adaptive_window {
+            limit_unsent_data(&stream).context("send buffer")?;
+        }
         match &self.tls {
             None => {
                 let peer = Peer { addr: self.addr, tls: false, certificate: None };
@@ -137,6 +140,13 @@ impl Connection {
         let result = timeout(limits.drain, streams.drive(connection)).await;
         result.context("graceful shutdown timed out")?.map_err(|error| anyhow::anyhow!(error))
     }
+}
+
+/// Keeps unsent data out of the kernel, where a ping could not overtake it.
+fn limit_unsent_data(stream: &TcpStream) -> std::io::Result<()> {
+    #[cfg(target_os = "linux")]
+    socket2::SockRef::from(stream).set_tcp_notsent_lowat(16 << 10)?;
+    Ok(())
 }
 
 /// Enables TCP keepalive so that the kernel detects dead peers.

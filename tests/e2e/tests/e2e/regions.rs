@@ -336,8 +336,45 @@ async fn zone_catches_up_over_narrow_link() -> Result<()> {
 
     let offset = lab.log("east")?.len();
     lab.spawn("remote-east").await?;
-    wait_for_policy_in_zone(&lab, "large-7").await?;
+    eventually("check passes", || lab.cli("check").ok()).await?;
+    lab.cli_at("east", "get traffic-permissions").prints("large-7").await?;
     assert_omits(&lab.log("east")?[offset..], "cannot reach the global");
+    lab.finish()
+}
+
+/// Returns a policy of about 30 kB that a zone can own.
+fn large_zone_policy(name: &str) -> Value {
+    let format = json!({"type": "Plain", "plain": "x".repeat(7_500)});
+    let backend = json!({"type": "File", "file": {"path": "/dev/stdout", "format": format}});
+    let rule = json!({"targetRef": {"kind": "Mesh"}, "default": {"backends": vec![backend; 4]}});
+    json!({"type": "MeshAccessLog", "mesh": "default", "name": name, "spec": {"to": [rule]}})
+}
+
+#[tokio::test]
+async fn backlog_of_zone_crosses_narrow_links_between_global_nodes() -> Result<()> {
+    const POLICIES: &str = "/meshes/default/meshaccesslogs";
+    require!(Namespaces);
+    let topology = Topology::new().globals(3).zone("east", 1).manifests(&[&mesh("default")]);
+    let lab = Lab::namespaces(topology).await?;
+    lab.cli("cluster transfer-leader --to 1").ok().await?;
+    eventually("the zone is in sync", || lab.cli("check").ok()).await?;
+
+    // As one batch, these would need seven seconds.
+    lab.partition("east", "global")?;
+    for number in 0..60 {
+        let name = format!("large-{number}");
+        put(&lab, "east", &format!("{POLICIES}/{name}"), &large_zone_policy(&name)).await?;
+    }
+
+    let link = Link { bits_per_second: Some(2_000_000), ..Link::default() };
+    lab.set_links("global", "global", link)?;
+    lab.heal()?;
+    eventually("check passes", || lab.cli_at("global-1", "check").ok()).await?;
+
+    let stored = lab.rest("global-1")?.get(&format!("{POLICIES}?size=1")).await?.ok()?;
+    let stored: Value = serde_json::from_str(&stored.body)?;
+    assert_eq!(stored["total"], 60, "check passed before the global had all changes");
+    assert_omits(&lab.log("east")?, "failed to write the batch");
     lab.finish()
 }
 
@@ -544,7 +581,7 @@ async fn restarted_node_is_not_healthy_until_it_reaches_all_members() -> Result<
 }
 
 /// Returns a transaction that stores 900 kB.
-fn large_transaction(number: usize) -> Value {
+fn large_transaction(number: usize) -> Result<hyper::Request<String>> {
     let data = "eHh4".repeat(15_000);
     let mut operations = Vec::new();
     for part in 0..20 {
@@ -552,7 +589,8 @@ fn large_transaction(number: usize) -> Value {
         let secret = json!({"type": "Secret", "mesh": "default", "name": name, "data": data});
         operations.push(json!({"put": secret}));
     }
-    json!({"operations": operations})
+    let request = hyper::Request::post("/_transactions").header("content-type", "application/json");
+    Ok(request.body(json!({"operations": operations}).to_string())?)
 }
 
 #[tokio::test]
@@ -565,10 +603,10 @@ async fn burst_of_large_writes_leaves_no_backlog_on_narrow_links() -> Result<()>
 
     // The links need 17 seconds for all of these.
     let clients = [lab.rest("global-1")?, lab.rest("global-2")?];
-    let transactions: Vec<Value> = (0..24).map(large_transaction).collect();
     let mut requests = Vec::new();
-    for (transaction, client) in transactions.iter().zip(clients.iter().cycle()) {
-        requests.push(client.request("POST", "/_transactions", Some(transaction)));
+    for (number, client) in (0..24).zip(clients.iter().cycle()) {
+        let transaction = large_transaction(number)?;
+        requests.push(async move { client.http().await?.send(transaction).await });
     }
     for response in futures::future::try_join_all(requests).await? {
         assert!([200, 503, 504].contains(&response.status), "{}", response.body);
