@@ -196,20 +196,19 @@ async fn answer_locally(zone: &Arc<Zone>, query: &Query) -> Reply {
 async fn health(zone: &Zone) -> ZoneHealth {
     let version = zone.store.snapshot().version();
     let upload = async { zone.global.get()?.upload_problem(version).await };
-    let (probed, upload_problem) = tokio::join!(zone.store.probe_cluster(), upload);
+    let download = async { zone.global.get()?.download_problem(zone).await };
+    let (probed, upload_problem, download_problem) =
+        tokio::join!(zone.store.probe_cluster(), upload, Box::pin(download));
+    let sync_problem = download_problem.or(upload_problem);
 
     let ProbedCluster { cluster, write_error } = probed;
     let write_error = write_error.map(|error| error.to_string());
-    let mut health =
-        ZoneHealth { write_error, sync_problem: upload_problem, ..ZoneHealth::default() };
+    let mut health = ZoneHealth { write_error, sync_problem, ..ZoneHealth::default() };
 
     match zone.global.get().and_then(GlobalSync::state) {
         Some(ClientState::Connecting { last_error }) => health.global_error = last_error,
         Some(ClientState::Fenced { reason }) => health.fenced = Some(reason),
-        Some(ClientState::Syncing) => {
-            health.sync_problem = Some("it is still receiving the global's changes".to_owned());
-        }
-        Some(ClientState::Synced { .. }) | None => {}
+        Some(ClientState::Syncing | ClientState::Synced { .. }) | None => {}
     }
 
     for (id, time) in cluster.wall_times() {

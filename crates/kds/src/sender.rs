@@ -66,6 +66,9 @@ pub struct Sender {
     /// The receiver's inventory of unsynced kinds, or of all kinds after a long disconnect.
     inventory: Inventory,
     phase: Phase,
+    /// The rest of a diff that needs several batches. It precedes newer changes, because a resource
+    /// that changes often would otherwise keep moving to the end of the queue.
+    backlog: Option<PendingDiff>,
     comparison: Comparison,
     last_nonce: u64,
     rejections: Rejections,
@@ -93,6 +96,7 @@ impl Sender {
             zone_policies: true,
             inventory: Inventory::default(),
             phase: Phase::Deciding,
+            backlog: None,
             comparison: Comparison::None,
             last_nonce: 0,
             rejections: Rejections::default(),
@@ -151,6 +155,15 @@ impl Sender {
             | Phase::MidVersion(_)
             | Phase::InFlight { .. } => StreamState::Sending,
             Phase::Fenced { reason } => StreamState::Fenced(reason.clone()),
+        }
+    }
+
+    /// Returns the version that the receiver has completely. A position within a backlog does not
+    /// count, because a resource that changed again later has not been sent at all.
+    pub(crate) fn complete_version(&self) -> Option<u64> {
+        match self.phase {
+            Phase::Streaming { at, .. } if self.backlog.is_none() => Some(at),
+            _ => None,
         }
     }
 
@@ -312,6 +325,9 @@ impl Sender {
     fn send_changes(&mut self) -> Result<Vec<Response>, SendError> {
         let Phase::Streaming { at, announced, before } = &self.phase else { return Ok(Vec::new()) };
         let (at, announced) = (*at, *announced);
+        if let Some(backlog) = self.backlog.take() {
+            return self.batch(backlog);
+        }
         if announced && self.comparison.start_if_requested() {
             return Ok(vec![self.request_inventory(at)]);
         }
@@ -351,8 +367,11 @@ impl Sender {
             diff.take_batch(&self.direction, self.batch_limits, allow_split);
         let (to, next) = match remainder {
             Remainder::Empty => (state.version(), synced_phase(state)),
-            Remainder::After(to) if to < listed => (to, Phase::ContinuingList { from: to, listed }),
-            Remainder::After(to) => {
+            Remainder::After { version: to, .. } if to < listed => {
+                (to, Phase::ContinuingList { from: to, listed })
+            }
+            Remainder::After { version: to, diff } => {
+                self.backlog = Some(PendingDiff { from: to, diff, state, listed });
                 (to, Phase::Streaming { at: to, announced: true, before: None })
             }
             Remainder::MidVersion(diff) => {

@@ -8,6 +8,7 @@ use higuma_kds::inbox::ZoneReport;
 use higuma_kds::{AddressError, Adoption, Client, ClientState, Prober};
 use higuma_serve::{Readiness, Transport};
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 
 use super::inbox::ZoneInbox;
 use crate::global_access::AccessCache;
@@ -18,8 +19,8 @@ use crate::zone::Zone;
 /// Handle to the running KDS client; `None` unless this replica is the leader.
 pub(crate) type SyncState = watch::Receiver<Option<Arc<Adoption>>>;
 
-/// How long a health check waits for the global to store the changes of the zone.
-const UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a health check waits for earlier changes to be exchanged with the global.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Configuration and outputs of the KDS client.
 pub(crate) struct GlobalSync {
@@ -45,7 +46,7 @@ impl GlobalSync {
         let mut acknowledged = client.acknowledged_versions();
 
         let caught_up = acknowledged.wait_for(|acknowledged| *acknowledged >= Some(version));
-        if tokio::time::timeout(UPLOAD_TIMEOUT, caught_up).await.is_ok() {
+        if tokio::time::timeout(SYNC_TIMEOUT, caught_up).await.is_ok() {
             return None;
         }
         let acknowledged = *acknowledged.borrow();
@@ -55,6 +56,30 @@ impl GlobalSync {
             }
             None => format!("the global has not acknowledged its changes up to version {version}"),
         })
+    }
+
+    /// Waits briefly for `zone` to receive the global's latest version, and describes how far it is
+    /// behind if it does not.
+    pub(crate) async fn download_problem(&self, zone: &Zone) -> Option<String> {
+        let mut states = self.sync_state.borrow().as_ref()?.states();
+        let prober = self.prober(&zone.name).ok()?;
+        let Some(upstream) = zone.store.snapshot().upstream() else {
+            return Some("it has not completed its first sync".to_owned());
+        };
+
+        let deadline = Instant::now() + SYNC_TIMEOUT;
+        let latest = timeout_at(deadline, prober.latest_version(upstream.cluster)).await;
+        let Ok(Some(latest)) = latest else {
+            return Some("no global node reported its latest version".to_owned());
+        };
+
+        let received = states.wait_for(
+            |state| matches!(state, ClientState::Synced { version } if *version >= latest),
+        );
+        if timeout_at(deadline, received).await.is_ok() {
+            return None;
+        }
+        Some(format!("it has not received the global's changes up to version {latest}"))
     }
 
     /// Returns whether this replica could sync `zone` from any global node.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::{self, join_all};
 use futures::stream::FuturesUnordered;
+use higuma_model::ClusterId;
 use rustls::ClientConfig;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Code;
@@ -18,8 +19,8 @@ use super::dial::{AddressError, CONNECT_TIMEOUT, Dialer};
 use crate::batch::parse_cluster;
 use crate::hello::Hello;
 use crate::inbox::GlobalNode;
-use crate::proto::higuma::kds::v1::Padding;
 use crate::proto::higuma::kds::v1::report_client::ReportClient;
+use crate::proto::higuma::kds::v1::{Padding, ProbeReply};
 
 /// Probes the global nodes on behalf of a zone.
 pub struct Prober {
@@ -83,19 +84,40 @@ impl Prober {
         join_all(probes).await
     }
 
+    /// Returns the latest version of the global `cluster`, from the first of its nodes that answers.
+    /// An older release reports 0. The caller must apply a timeout.
+    pub async fn latest_version(&self, cluster: ClusterId) -> Option<u64> {
+        let endpoints = (0..self.dialer.len()).map(|index| self.dialer.for_each_address(index));
+        let dialers = endpoints.collect::<FuturesUnordered<_>>().flat_map(futures::stream::iter);
+        let mut replies = dialers
+            .map(|dialer| async move { self.request_probe(&dialer).await })
+            .buffer_unordered(usize::MAX);
+
+        while let Some(reply) = replies.next().await {
+            if let Ok(reply) = reply
+                && parse_cluster(&reply.cluster_id).is_none_or(|id| id == cluster)
+            {
+                return Some(reply.version);
+            }
+        }
+        None
+    }
+
     async fn probe(&self, dialer: &Dialer) -> Result<GlobalNode, Disconnect> {
+        let reply = self.request_probe(dialer).await?;
+        let cluster = parse_cluster(&reply.cluster_id);
+        Ok(GlobalNode { id: reply.node, cluster, members: reply.members })
+    }
+
+    async fn request_probe(&self, dialer: &Dialer) -> Result<ProbeReply, Disconnect> {
         let mut client = ReportClient::new(dialer.connect().await?);
         let mut call = tonic::Request::new(Padding::for_probe());
         Hello::write(&self.zone, None, None, call.metadata_mut());
 
         match client.probe(call).await {
-            Ok(response) => {
-                let reply = response.into_inner();
-                let cluster = parse_cluster(&reply.cluster_id);
-                Ok(GlobalNode { id: reply.node, cluster, members: reply.members })
-            }
+            Ok(response) => Ok(response.into_inner()),
             // An older release only shows that it is reachable.
-            Err(status) if status.code() == Code::Unimplemented => Ok(GlobalNode::default()),
+            Err(status) if status.code() == Code::Unimplemented => Ok(ProbeReply::default()),
             Err(status) => Err(status.into()),
         }
     }

@@ -54,7 +54,7 @@ pub(super) async fn run(
                 Some(request) => {
                     let sending = sender.state() == StreamState::Sending;
                     sender.receive(&request)?;
-                    if sending && let StreamState::Applied(version) = sender.state() {
+                    if sending && let Some(version) = sender.complete_version() {
                         acknowledged.send_replace(Some(version));
                     }
                 }

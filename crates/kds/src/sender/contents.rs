@@ -46,8 +46,11 @@ enum Item {
 #[derive(Debug)]
 pub(super) enum Remainder {
     Empty,
-    /// All changes after this version.
-    After(u64),
+    /// All changes after `version`.
+    After {
+        version: u64,
+        diff: Diff,
+    },
     /// The rest of a partially sent version, and all later versions.
     MidVersion(Diff),
 }
@@ -235,8 +238,10 @@ impl Diff {
                 None => contents = Some(current),
                 Some(batch) => {
                     if !batch.try_merge(current, limits.pack_bytes) {
-                        let last_version = batch.last_version;
-                        return (contents.unwrap_or_default(), Remainder::After(last_version));
+                        self.0.insert(version, items);
+                        let remainder =
+                            Remainder::After { version: batch.last_version, diff: self };
+                        return (contents.unwrap_or_default(), remainder);
                     }
                 }
             }

@@ -178,6 +178,38 @@ fn replaced_history_closes_stream() {
 }
 
 #[test]
+fn resource_that_keeps_changing_is_not_starved() {
+    let mut history = history();
+    let (sender, first) = open_sender(&history, at(5, 9));
+    let mut sender = sender.with_batch_limit(300);
+    sender.receive(&ack(first.last().unwrap())).unwrap();
+
+    // More is written between two batches than one holds.
+    let mut sent = BTreeSet::new();
+    for round in 0..6 {
+        for number in 0..3 {
+            history.policy(&format!("other-{round}-{number}"));
+        }
+        history.delete(Kind::TrafficPermission, "a");
+        history.policy("a");
+        sender.update(history.latest()).unwrap();
+
+        let batch = sender.advance().unwrap();
+        sender.receive(&ack(batch.last().unwrap())).unwrap();
+        for response in batch {
+            sent.extend(response.resources.into_iter().map(|resource| resource.name));
+        }
+    }
+    let was_sent = |prefix| sent.iter().any(|name: &String| name.starts_with(prefix));
+    assert!(!was_sent("other-5-2-"), "the batches are too large: {sent:?}");
+    assert!(was_sent("a-"), "{sent:?}");
+
+    // The position has passed earlier edits of resources that are still in the backlog.
+    assert!(matches!(sender.state(), StreamState::Applied(_)));
+    assert_eq!(sender.complete_version(), None);
+}
+
+#[test]
 fn splits_large_list_and_sends_mesh_first() {
     let mut history = history();
     history.put_all(Kind::TrafficPermission, &Owner::Global, vec!["e".into(), "f".into()]); // version 6

@@ -128,14 +128,15 @@ impl Report for ReportService {
         let admission = self.zones.check_admitted(&hello, &self.snapshots.borrow());
         admission.map_err(|error| Status::permission_denied(error.to_string()))?;
 
-        if self.zones.read_index().await.is_none() {
+        let Some(version) = self.zones.read_index().await else {
             return Err(Status::unavailable("this node has no quorum"));
-        }
+        };
         let node = self.zones.node();
         Ok(Response::new(ProbeReply {
             padding: Padding::for_probe().data,
             node: node.id,
             members: node.members,
+            version,
             cluster_id: node.cluster.map(|id| id.to_string()).unwrap_or_default(),
         }))
     }

@@ -339,6 +339,13 @@ async fn zone_catches_up_over_narrow_link() -> Result<()> {
     eventually("check passes", || lab.cli("check").ok()).await?;
     lab.cli_at("east", "get traffic-permissions").prints("large-7").await?;
     assert_omits(&lab.log("east")?[offset..], "cannot reach the global");
+
+    // The zone's own check does not pass either while changes are on their way.
+    for number in 0..4 {
+        write_large_policy(&lab, &format!("later-{number}"), 100).await?;
+    }
+    eventually("check passes in the zone", || lab.cli_at("east", "check").ok()).await?;
+    lab.cli_at("east", "get traffic-permissions").prints("later-3").await?;
     lab.finish()
 }
 
