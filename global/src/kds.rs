@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use higuma_kds::{CERTIFICATE, CLIENT_ID, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
+use higuma_kds::{CERTIFICATE, CLIENT_ID, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, SILENCE_TIMEOUT};
 use higuma_serve::axum::body::Body;
 use higuma_serve::axum::extract::{Request, State};
 use higuma_serve::axum::http::HeaderValue;
@@ -78,7 +78,8 @@ pub(crate) async fn serve(
         .authenticated_by_transport()
         .max_streams(MAX_STREAMS)
         .adaptive_window()
-        .pings(KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT);
+        .pings(KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT)
+        .unacknowledged_timeout(SILENCE_TIMEOUT);
     let server = match tls {
         None => server,
         // `authn::layer` rejects a client without a certificate. Unlike a TLS alert, it can say why.

@@ -194,12 +194,8 @@ async fn answer_locally(zone: &Arc<Zone>, query: &Query) -> Reply {
 
 /// Makes a test write and returns the zone's problems. Only the leader knows all of them.
 async fn health(zone: &Zone) -> ZoneHealth {
-    let version = zone.store.snapshot().version();
-    let upload = async { zone.global.get()?.upload_problem(version).await };
-    let download = async { zone.global.get()?.download_problem(zone).await };
-    let (probed, upload_problem, download_problem) =
-        tokio::join!(zone.store.probe_cluster(), upload, Box::pin(download));
-    let sync_problem = download_problem.or(upload_problem);
+    let sync_problem = async { zone.global.get()?.confirm_sync(zone).await.err() };
+    let (probed, sync_problem) = tokio::join!(zone.store.probe_cluster(), Box::pin(sync_problem));
 
     let ProbedCluster { cluster, write_error } = probed;
     let write_error = write_error.map(|error| error.to_string());

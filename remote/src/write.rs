@@ -6,14 +6,23 @@ use higuma_store::WriteError;
 use crate::zone::{Zone, now, random};
 
 impl Zone {
-    /// Writes operations on resources of this zone, or a batch from the global.
+    /// Writes operations on resources of this zone.
     pub(crate) async fn write(
         &self,
         checks: Vec<Check>,
         operations: Vec<Operation>,
     ) -> Result<u64, WriteError> {
+        self.store.write(&self.transaction(checks, operations)).await
+    }
+
+    /// Writes a batch from the global, which can be large and has no deadline.
+    pub(crate) async fn write_batch(&self, operations: Vec<Operation>) -> Result<u64, WriteError> {
+        self.store.write_slow(&self.transaction(Vec::new(), operations)).await
+    }
+
+    fn transaction(&self, checks: Vec<Check>, operations: Vec<Operation>) -> Transaction {
         let at = now();
-        let transaction = Transaction {
+        Transaction {
             id: self.store.snapshot().request_id(at, random()),
             at,
             writer: Owner::Zone(self.name.clone()),
@@ -21,7 +30,6 @@ impl Zone {
             checks,
             operations,
             options: WriteOptions::default(),
-        };
-        self.store.write(&transaction).await
+        }
     }
 }

@@ -51,7 +51,8 @@ pub use snapshot::{
     write_backup,
 };
 pub use store::{
-    AdminError, Consistency, KeyRotation, ProbedCluster, ReadError, Stopped, Store, WriteError,
+    AdminError, Consistency, KeyRotation, ProbedCluster, ReadError, SharedProbe, Stopped, Store,
+    WriteError,
 };
 pub use upgrade::{SupportedVersions, UnsupportedVersion};
 

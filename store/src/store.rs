@@ -34,8 +34,7 @@ use crate::{codec, host, proto, upgrade};
 
 pub use encryption::KeyRotation;
 pub use error::{AdminError, ReadError, Stopped, WriteError};
-use shared_probe::ProbeResult;
-pub(crate) use shared_probe::SharedProbe;
+pub use shared_probe::SharedProbe;
 
 /// Time for peers to close their connections during shutdown. A paused peer never does.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -85,18 +84,6 @@ pub struct ProbedCluster {
     pub cluster: Cluster,
     /// Why a write through this node failed.
     pub write_error: Option<Arc<WriteError>>,
-}
-
-impl ProbeResult for Result<(), Arc<WriteError>> {
-    fn is_failure(&self) -> bool {
-        self.is_err()
-    }
-}
-
-impl ProbeResult for LinkProbes {
-    fn is_failure(&self) -> bool {
-        self.has_broken_link()
-    }
 }
 
 /// The progress of one write across its attempts.
@@ -273,7 +260,7 @@ impl Store {
             self.commit(&command, &mut WriteAttempts::start()).await?;
             Ok(())
         };
-        self.inner.write_probe.run(write).await
+        self.inner.write_probe.run(write, Result::is_err).await
     }
 
     /// Returns the [`cluster`](Self::cluster), with only as much health as two tests confirm: every
@@ -287,7 +274,8 @@ impl Store {
             let write_error = self.probe_write().await.err();
             ProbedCluster { cluster: self.cluster_after_sync().await, write_error }
         };
-        let test_links = self.inner.link_probes.run(self.raft_node().probe_all_links());
+        let probe_links = self.raft_node().probe_all_links();
+        let test_links = self.inner.link_probes.run(probe_links, LinkProbes::has_broken_link);
 
         let (mut probed, links) = tokio::join!(test_write, test_links);
         links.apply_to(&mut probed.cluster);

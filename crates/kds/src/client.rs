@@ -8,11 +8,13 @@ mod adopt;
 mod dial;
 mod down;
 mod owned;
+mod pacing;
 mod probe;
 mod report;
 mod up;
 
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +31,8 @@ use crate::{Fence, Mutant, query};
 pub use adopt::{AdoptError, Adoption, PreviewError};
 use adopt::{AdoptRequest, Previewer};
 pub use dial::AddressError;
+#[cfg(feature = "simulation")]
+pub use dial::Connection;
 use dial::{Dialer, reconnect_backoff};
 pub use probe::{ProbeOutcome, Prober};
 
@@ -92,7 +96,16 @@ enum Disconnect {
 
 impl From<tonic::Status> for Disconnect {
     fn from(status: tonic::Status) -> Self {
-        Self::Failed(format!("{}: {}", status.code(), status.message()))
+        let mut reason = format!("{}: {}", status.code(), status.message());
+
+        // The message of a failed connection does not name its cause.
+        let causes = std::iter::successors(status.source(), |error| Error::source(*error));
+        if let Some(cause) = causes.last().map(ToString::to_string)
+            && !reason.contains(&cause)
+        {
+            reason = format!("{reason}: {cause}");
+        }
+        Self::Failed(reason)
     }
 }
 

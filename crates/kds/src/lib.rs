@@ -45,7 +45,8 @@ pub use query::ZoneQueries;
 pub use receiver::{Action, Fence, ReceiveError, Receiver};
 pub use sender::{ComparisonResult, SendError, Sender, StreamState};
 pub use server::{
-    KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MAX_MESSAGE_BYTES, server, with_keepalive,
+    KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MAX_MESSAGE_BYTES, SILENCE_TIMEOUT, server,
+    with_keepalive,
 };
 
 /// Kuma and Higuma protobuf messages, generated from `proto/`.

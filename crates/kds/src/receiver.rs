@@ -37,8 +37,8 @@ pub struct Receiver {
     handshake: Option<Handshake>,
     /// The kinds that the sender advertised.
     sender_kinds: BTreeSet<Kind>,
-    /// Whether the last batch contained only part of a version.
-    mid_version: bool,
+    /// Whether the last batch contained only part of a version or of a backlog.
+    is_incomplete: bool,
     staged: StagedBatch,
     pending: Option<PendingBatch>,
 }
@@ -102,7 +102,7 @@ impl Receiver {
             prune_mode: PruneMode::UnlessEmpty,
             handshake: None,
             sender_kinds: BTreeSet::new(),
-            mid_version: false,
+            is_incomplete: false,
             staged: StagedBatch::default(),
             pending: None,
         }
@@ -148,12 +148,13 @@ impl Receiver {
         self.position
     }
 
-    /// Returns whether the receiver has reached the version at which the stream opened.
+    /// Returns whether the receiver has all changes up to its position, and has reached the version
+    /// at which the stream opened.
     pub fn is_caught_up(&self) -> bool {
         let current = self.position.map(|current| current.version);
         let reached =
             |handshake: Handshake| current.is_some_and(|current| current >= handshake.version);
-        !self.mid_version && self.handshake.is_some_and(reached)
+        !self.is_incomplete && self.handshake.is_some_and(reached)
     }
 
     /// Handles a message from the sender. The `local` state is used to prevent the sender from
@@ -258,7 +259,7 @@ impl Receiver {
             return Ok(self.fence(fence, &nonce));
         }
         self.handshake = Some(Handshake { mode: ResumeMode::Resume, ..handshake });
-        self.mid_version = commit.part;
+        self.is_incomplete = commit.part || commit.backlog;
         let ValidatedBatch { upserts, removed, rejected } = validated;
         self.pending = Some(PendingBatch { nonce, position: at, rejected: rejected.clone() });
         Ok(vec![Action::Apply(Batch {

@@ -40,10 +40,6 @@ pub use state::{SendError, StreamState};
 /// larger version is split, or may use the full batch size if the receiver does not support that.
 const BATCH_TARGET_BYTES: usize = MAX_BATCH_BYTES - (32 << 10);
 
-/// Size up to which versions are packed into one batch for the global. Every other write there waits
-/// while a batch is replicated, and 1 % loss slows a link between regions to about 100 kB/s.
-const GLOBAL_BATCH_TARGET_BYTES: usize = 96 << 10;
-
 /// Maximum stored length of a receiver's fence reason. Higuma's own reasons are shorter.
 const MAX_FENCE_CHARS: usize = 1000;
 
@@ -82,10 +78,6 @@ impl Sender {
         // with its inventory on every stream.
         let to_global = matches!(direction, Direction::ToGlobal(_));
         let synced_kinds = to_global.then(|| direction.kinds_except_policies());
-        let batch_limits = BatchLimits {
-            pack_bytes: if to_global { GLOBAL_BATCH_TARGET_BYTES } else { BATCH_TARGET_BYTES },
-            split_bytes: BATCH_TARGET_BYTES,
-        };
         Self {
             direction,
             snapshot,
@@ -100,7 +92,10 @@ impl Sender {
             comparison: Comparison::None,
             last_nonce: 0,
             rejections: Rejections::default(),
-            batch_limits,
+            batch_limits: BatchLimits {
+                pack_bytes: BATCH_TARGET_BYTES,
+                split_bytes: BATCH_TARGET_BYTES,
+            },
         }
     }
 
@@ -117,6 +112,19 @@ impl Sender {
     pub(crate) fn with_batch_limit(self, batch_limit: usize) -> Self {
         let batch_limits = BatchLimits { pack_bytes: batch_limit, split_bytes: batch_limit };
         Self { batch_limits, ..self }
+    }
+
+    /// Packs versions only up to `bytes` from the next batch on. A larger version stays whole.
+    pub(crate) fn set_batch_target(&mut self, bytes: usize) {
+        self.batch_limits.pack_bytes = bytes.min(BATCH_TARGET_BYTES);
+    }
+
+    /// Returns the size of the batch that awaits its acknowledgment.
+    pub(crate) fn bytes_in_flight(&self) -> Option<usize> {
+        match self.phase {
+            Phase::InFlight { batch_bytes, .. } => batch_bytes,
+            _ => None,
+        }
     }
 
     /// Updates the local state. Older snapshots are ignored.
@@ -353,7 +361,7 @@ impl Sender {
             return self.batch(PendingDiff { from: at, diff, state, listed: 0 });
         }
         let mark = Commit::at(position_of(&state), Step::Mark);
-        Ok(vec![self.send_commit(&mark, synced_phase(state))])
+        Ok(vec![self.send_commit(&mark, None, synced_phase(state))])
     }
 
     /// Sends as much of a diff as fits in one batch.
@@ -365,6 +373,7 @@ impl Sender {
                 || self.kinds.iter().any(|kind| kind.info().is_target_ref_policy()));
         let (contents, remainder) =
             diff.take_batch(&self.direction, self.batch_limits, allow_split);
+        let has_backlog = matches!(remainder, Remainder::After { .. });
         let (to, next) = match remainder {
             Remainder::Empty => (state.version(), synced_phase(state)),
             Remainder::After { version: to, .. } if to < listed => {
@@ -380,11 +389,13 @@ impl Sender {
         };
         self.rejections.supersede(&contents);
         let entries = contents.entries();
+        let batch_bytes = contents.size();
         let responses = self.responses(contents)?;
         let mut commit = Commit::at(position_at(&self.snapshot, to), Step::Batch);
         (commit.from, commit.entries) = (from, entries);
         commit.part = matches!(next, Phase::MidVersion(_));
-        let commit = self.send_commit(&commit, next);
+        commit.backlog = has_backlog;
+        let commit = self.send_commit(&commit, Some(batch_bytes), next);
         Ok(responses.into_iter().chain([commit]).collect())
     }
 
@@ -407,9 +418,14 @@ impl Sender {
         Ok(responses)
     }
 
-    fn send_commit(&mut self, commit: &Commit, next: Phase) -> Response {
+    fn send_commit(
+        &mut self,
+        commit: &Commit,
+        batch_bytes: Option<usize>,
+        next: Phase,
+    ) -> Response {
         let nonce = self.next_nonce();
-        self.phase = Phase::InFlight { nonce: nonce.clone(), next: Box::new(next) };
+        self.phase = Phase::InFlight { nonce: nonce.clone(), batch_bytes, next: Box::new(next) };
         messages::commit_response(&self.direction, commit, nonce)
     }
 

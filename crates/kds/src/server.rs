@@ -36,10 +36,15 @@ pub const MAX_MESSAGE_BYTES: usize = 10 << 20;
 /// Maximum size of a unary request. The largest is a report, which the global keeps for each zone.
 const MAX_UNARY_BYTES: usize = 1 << 20;
 
-/// HTTP/2 keepalive interval of both peers. A dead peer is detected within this interval plus
-/// [`KEEPALIVE_TIMEOUT`].
+/// HTTP/2 keepalive interval of both peers.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time allowed for the reply to a ping, which can queue behind a batch on a narrow link.
+pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time after which a silent peer is dead. Any data counts for a zone, and a TCP acknowledgment for
+/// the global, so that a long transfer is not mistaken for a failure.
+pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The gRPC service for both sync streams.
 #[derive(Clone)]

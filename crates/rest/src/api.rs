@@ -11,12 +11,13 @@ use higuma_model::spec::CaParams;
 use higuma_model::{Loopback, Role, Timestamp};
 use higuma_serve::Budget;
 use higuma_serve::pki::PkiError;
-use higuma_store::Store;
+use higuma_store::{SharedProbe, Store};
 use http::HeaderValue;
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
 
-use crate::check::LatestMeasurement;
+use crate::check::Measurement;
+use crate::error::ApiError;
 use crate::index::{self, Indexes};
 use crate::mutant::Mutant;
 use crate::progress::Progress;
@@ -81,7 +82,7 @@ pub struct Api {
 /// Per-server limits on requests that hold a thread or a connection for a long time.
 pub struct Slots {
     pub(crate) backups: Arc<Semaphore>,
-    pub(crate) check: LatestMeasurement,
+    pub(crate) check: SharedProbe<Result<Measurement, ApiError>>,
     pub(crate) evaluations: Arc<Semaphore>,
     pub(crate) indexes: Indexes,
     pub(crate) watches: Budget,
@@ -93,7 +94,7 @@ impl Default for Slots {
     fn default() -> Self {
         Self {
             backups: Arc::new(Semaphore::new(backup::MAX_BACKUPS)),
-            check: LatestMeasurement::default(),
+            check: SharedProbe::default(),
             evaluations: Arc::new(Semaphore::new(index::MAX_EVALUATIONS)),
             indexes: Indexes::default(),
             watches: Budget::new(watch::MAX_WATCHES),

@@ -2,11 +2,9 @@
 
 mod clocks;
 mod global_access;
-mod latest;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::join_all;
 use higuma_api::check::{Check, Checks, Finding, Status};
@@ -16,7 +14,6 @@ use higuma_api::query::{Query, QueryError, Versions, ZoneHealth};
 use higuma_model::spec::ZoneInsight;
 use higuma_model::{Key, Kind, Role, Snapshot, unmatched_references};
 use higuma_store::{ProbedCluster, WriteError};
-use tokio::time::Instant;
 
 use crate::api::{Api, now};
 use crate::error::ApiError;
@@ -24,8 +21,6 @@ use crate::index::{evaluate, zone_of};
 use crate::response::ApiResponse;
 use crate::routes::Call;
 use crate::{cluster, expiry, progress};
-pub(crate) use latest::LatestMeasurement;
-use latest::Measurement;
 
 /// Maximum number of findings listed per check.
 const MAX_FINDINGS: usize = 20;
@@ -38,11 +33,16 @@ const SLOW_MEMBER_MS: f64 = 1_000.0;
 const MIN_FREE_QUOTA: u64 = 1 << 10;
 /// The length to which a problem that a zone reports is shortened.
 const MAX_PROBLEM_CHARS: usize = 300;
-/// How long the zones have to receive the changes that preceded the check.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
-const DELIVERY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type HealthReply = Result<ZoneHealth, QueryError>;
+
+/// The checks whose results do not depend on the caller. Concurrent requests share them.
+#[derive(Clone)]
+pub(crate) struct Measurement {
+    /// The version of the state that they refer to.
+    version: u64,
+    checks: Vec<Check>,
+}
 
 fn finding(status: Status, message: String, fix: &str) -> Finding {
     Finding { status, message, fix: Some(fix.to_owned()).filter(|fix| !fix.is_empty()) }
@@ -50,14 +50,18 @@ fn finding(status: Status, message: String, fix: &str) -> Finding {
 
 pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
     let api = &call.api;
-    let measurement = api.slots.check.get(measure(api)).await?;
+    let Measurement { version, mut checks } = api.slots.check.run(measure(api), has_failed).await?;
 
-    let mut checks = measurement.checks.clone();
     let findings = credentials(expiry::notices(api, &call.caller()));
     checks.push(summarize("credentials", "no credential is rejected or about to expire", findings));
 
     let status = checks.iter().map(|check| check.status).max().unwrap_or(Status::Pass);
-    Ok(ApiResponse::ok(measurement.version, Checks { status, checks }))
+    Ok(ApiResponse::ok(version, Checks { status, checks }))
+}
+
+fn has_failed(result: &Result<Measurement, ApiError>) -> bool {
+    let Ok(measurement) = result else { return true };
+    measurement.checks.iter().any(|check| check.status > Status::Warning)
 }
 
 async fn measure(api: &Api) -> Result<Measurement, ApiError> {
@@ -69,7 +73,7 @@ async fn measure(api: &Api) -> Result<Measurement, ApiError> {
     });
     let (probed, (), versions, health, global_access, policies) = tokio::join!(
         api.store.probe_cluster(),
-        wait_for_delivery(api, state.version()),
+        api.progress.refresh(),
         versions(api, &state),
         zone_health(api, &state),
         global_access::check(api, &state),
@@ -95,7 +99,7 @@ async fn measure(api: &Api) -> Result<Measurement, ApiError> {
         summarize(
             "zones",
             "every zone is online and in sync",
-            [zones(api, state.version(), &propagation, health), global_access].concat(),
+            [zones(api, &propagation, health), global_access].concat(),
         ),
         summarize(
             "ingresses",
@@ -119,25 +123,6 @@ async fn measure(api: &Api) -> Result<Measurement, ApiError> {
         ),
     ];
     Ok(Measurement { version: state.version(), checks })
-}
-
-/// Refreshes the progress of the zones until they have received the global's `version`, or time is up.
-async fn wait_for_delivery(api: &Api, version: u64) {
-    let deadline = Instant::now() + DELIVERY_TIMEOUT;
-    loop {
-        api.progress.refresh().await;
-        let zones = progress::propagation(api).zones;
-        let is_delivered = !zones.values().any(|zone| is_behind(api, zone, version));
-        if is_delivered || Instant::now() >= deadline {
-            return;
-        }
-        tokio::time::sleep(DELIVERY_POLL_INTERVAL).await;
-    }
-}
-
-/// Returns whether a zone that syncs from this global lacks changes up to `version`.
-fn is_behind(api: &Api, zone: &ZoneProgress, version: u64) -> bool {
-    api.role == Role::Global && zone.fenced.is_none() && !zone.up_to_date && zone.received < version
 }
 
 /// Builds a check that lists the worst findings.
@@ -340,7 +325,6 @@ fn replicas(name: &str, progress: &ZoneProgress, health: Option<&ZoneHealth>) ->
 
 fn zones(
     api: &Api,
-    version: u64,
     propagation: &Propagation,
     mut health: BTreeMap<String, HealthReply>,
 ) -> Vec<Finding> {
@@ -383,12 +367,7 @@ fn zones(
         };
         findings.extend(replicas(name, zone, health));
 
-        if is_behind(api, zone, version) {
-            let received = zone.received;
-            let problem =
-                format!("it has the global's changes up to version {received} of {version}");
-            findings.push(out_of_sync(name, &problem));
-        } else if let Some(health) = health.filter(|health| health.fenced.is_none())
+        if let Some(health) = health.filter(|health| health.fenced.is_none())
             && let Some(problem) = &health.sync_problem
         {
             findings.push(out_of_sync(name, problem));

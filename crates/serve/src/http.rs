@@ -102,6 +102,7 @@ struct Limits {
     drain: Duration,
     ping_interval: Duration,
     ping_timeout: Duration,
+    unacknowledged: Option<Duration>,
     streams: u32,
     small_buffers: bool,
     adaptive_window: bool,
@@ -118,6 +119,7 @@ impl Default for Limits {
             drain: DRAIN_TIMEOUT,
             ping_interval: PING_INTERVAL,
             ping_timeout: PING_TIMEOUT,
+            unacknowledged: None,
             streams: MAX_STREAMS,
             small_buffers: false,
             adaptive_window: false,
@@ -223,6 +225,14 @@ impl HttpServer {
     #[must_use]
     pub fn pings(mut self, interval: Duration, timeout: Duration) -> Self {
         (self.limits.ping_interval, self.limits.ping_timeout) = (interval, timeout);
+        self
+    }
+
+    /// Closes a connection whose peer has not acknowledged sent data for `timeout`
+    /// (`TCP_USER_TIMEOUT`, on Linux). Unlike a ping's timeout, it excludes the time in a queue.
+    #[must_use]
+    pub fn unacknowledged_timeout(mut self, timeout: Duration) -> Self {
+        self.limits.unacknowledged = Some(timeout);
         self
     }
 

@@ -39,47 +39,48 @@ impl GlobalSync {
         self.sync_state.borrow().as_ref().map(|adoption| adoption.state())
     }
 
-    /// Waits briefly for the global to store the zone's changes up to `version`, and describes how far
-    /// it is behind if it does not.
-    pub(crate) async fn upload_problem(&self, version: u64) -> Option<String> {
-        let client = self.sync_state.borrow().clone()?;
-        let mut acknowledged = client.acknowledged_versions();
+    /// Waits briefly for earlier changes to be exchanged with the global in both directions.
+    ///
+    /// # Errors
+    /// Describes what is missing.
+    pub(crate) async fn confirm_sync(&self, zone: &Zone) -> Result<(), String> {
+        let version = zone.store.snapshot().version();
+        let deadline = Instant::now() + SYNC_TIMEOUT;
 
-        let caught_up = acknowledged.wait_for(|acknowledged| *acknowledged >= Some(version));
-        if tokio::time::timeout(SYNC_TIMEOUT, caught_up).await.is_ok() {
-            return None;
-        }
-        let acknowledged = *acknowledged.borrow();
-        Some(match acknowledged {
-            Some(stored) => {
-                format!("the global has its changes up to version {stored} of {version}")
-            }
-            None => format!("the global has not acknowledged its changes up to version {version}"),
-        })
+        // A replica that has just been elected has no client yet.
+        let mut clients = self.sync_state.subscribe();
+        drop(timeout_at(deadline, clients.wait_for(Option::is_some)).await);
+        let client = clients.borrow().clone().ok_or("no replica is syncing with the global")?;
+
+        let (download, upload) = tokio::join!(
+            self.confirm_download(zone, &client, deadline),
+            confirm_upload(&client, version, deadline),
+        );
+        download.and(upload)
     }
 
-    /// Waits briefly for `zone` to receive the global's latest version, and describes how far it is
-    /// behind if it does not.
-    pub(crate) async fn download_problem(&self, zone: &Zone) -> Option<String> {
-        let mut states = self.sync_state.borrow().as_ref()?.states();
-        let prober = self.prober(&zone.name).ok()?;
-        let Some(upstream) = zone.store.snapshot().upstream() else {
-            return Some("it has not completed its first sync".to_owned());
-        };
+    /// Waits for `zone` to receive the global's latest version.
+    async fn confirm_download(
+        &self,
+        zone: &Zone,
+        client: &Adoption,
+        deadline: Instant,
+    ) -> Result<(), String> {
+        let prober = self.prober(&zone.name).map_err(|error| error.to_string())?;
+        let upstream = zone.store.snapshot().upstream();
+        let upstream = upstream.ok_or("it has not completed its first sync")?;
 
-        let deadline = Instant::now() + SYNC_TIMEOUT;
         let latest = timeout_at(deadline, prober.latest_version(upstream.cluster)).await;
-        let Ok(Some(latest)) = latest else {
-            return Some("no global node reported its latest version".to_owned());
-        };
+        let latest = latest.ok().flatten().ok_or("no global node reported its latest version")?;
 
+        let mut states = client.states();
         let received = states.wait_for(
             |state| matches!(state, ClientState::Synced { version } if *version >= latest),
         );
-        if timeout_at(deadline, received).await.is_ok() {
-            return None;
+        if let Ok(Ok(_)) = timeout_at(deadline, received).await {
+            return Ok(());
         }
-        Some(format!("it has not received the global's changes up to version {latest}"))
+        Err(format!("it has not received the global's changes up to version {latest}"))
     }
 
     /// Returns whether this replica could sync `zone` from any global node.
@@ -177,6 +178,21 @@ impl GlobalSync {
             }
         }
     }
+}
+
+/// Waits for the global to store the zone's changes up to `version`.
+async fn confirm_upload(client: &Adoption, version: u64, deadline: Instant) -> Result<(), String> {
+    let mut acknowledged = client.acknowledged_versions();
+    let caught_up = acknowledged.wait_for(|acknowledged| *acknowledged >= Some(version));
+    if let Ok(Ok(_)) = timeout_at(deadline, caught_up).await {
+        return Ok(());
+    }
+
+    let acknowledged = *acknowledged.borrow();
+    Err(match acknowledged {
+        Some(stored) => format!("the global has its changes up to version {stored} of {version}"),
+        None => format!("the global has not acknowledged its changes up to version {version}"),
+    })
 }
 
 /// Guard that clears the sync state when this replica loses leadership.

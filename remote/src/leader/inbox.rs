@@ -43,7 +43,7 @@ impl Inbox for ZoneInbox {
             Some(replaces) => Operation::Adopt(Adoption { replaces, batch }),
             None => Operation::Receive(batch),
         };
-        self.0.write(Vec::new(), vec![operation]).await.map_err(inbox_error)?;
+        self.0.write_batch(vec![operation]).await.map_err(inbox_error)?;
         tracing::info!(
             cluster = %position.cluster,
             epoch = format!("{:016x}", position.epoch),
@@ -75,7 +75,7 @@ impl ClientInbox for ZoneInbox {
     async fn recover_owned(&self, owned: Vec<Resource>) -> Result<(), InboxError> {
         let drafts = owned.into_iter().map(|resource| offline_draft(&self.0.role, resource));
         let operations = drafts.map(Operation::Put).collect();
-        self.0.write(Vec::new(), operations).await.map(drop).map_err(inbox_error)
+        self.0.write_batch(operations).await.map(drop).map_err(inbox_error)
     }
 }
 

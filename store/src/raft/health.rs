@@ -212,17 +212,14 @@ impl RaftNode {
 }
 
 /// Returns whether one of `nodes` and those that it exchanges requests with are a quorum.
-fn has_connected_quorum(
+pub(super) fn has_connected_quorum(
     nodes: &BTreeSet<NodeId>,
-    members: &BTreeMap<NodeId, MemberHealth>,
+    reaches: impl Fn(NodeId, NodeId) -> bool,
     is_quorum: impl Fn(&BTreeSet<NodeId>) -> bool,
 ) -> bool {
-    let reaches = |from: &NodeId, to: &NodeId| {
-        members.get(from).is_some_and(|member| !member.unreachable_peers.contains(to))
-    };
-    nodes.iter().any(|candidate| {
+    nodes.iter().any(|&candidate| {
         let mut connected = nodes.clone();
-        connected.retain(|peer| reaches(candidate, peer) && reaches(peer, candidate));
+        connected.retain(|&peer| reaches(candidate, peer) && reaches(peer, candidate));
         is_quorum(&connected)
     })
 }
@@ -234,11 +231,14 @@ pub(super) fn failure_tolerance(
     members: &BTreeMap<NodeId, MemberHealth>,
 ) -> Option<u32> {
     let is_healthy = |id: &NodeId| members.get(id).is_some_and(|member| member.problem.is_none());
+    let reaches = |from: NodeId, to: NodeId| {
+        members.get(&from).is_some_and(|member| !member.unreachable_peers.contains(&to))
+    };
     let can_commit = |survivors: &BTreeSet<NodeId>| {
         if survivors.contains(&leader) {
             return is_quorum(config, survivors);
         }
-        has_connected_quorum(survivors, members, |nodes| is_quorum(config, nodes))
+        has_connected_quorum(survivors, reaches, |nodes| is_quorum(config, nodes))
     };
 
     // A cluster has at most nine members, so all combinations of failures can be tried.

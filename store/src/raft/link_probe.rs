@@ -10,7 +10,7 @@ use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tonic::Code;
 
-use super::health::failure_tolerance;
+use super::health::{failure_tolerance, has_connected_quorum};
 use super::link::with_timeout;
 use super::node::RaftNode;
 use super::types::{MembershipConfig, NodeId};
@@ -33,12 +33,8 @@ impl LinkProbes {
 
     /// Returns whether one of `voters` and those that it exchanges requests with are a majority.
     pub(super) fn can_elect_leader(&self, voters: &BTreeSet<NodeId>) -> bool {
-        voters.iter().any(|&candidate| {
-            let mut connected = voters.clone();
-            connected
-                .retain(|&peer| self.reaches(candidate, peer) && self.reaches(peer, candidate));
-            connected.len() > voters.len() / 2
-        })
+        let is_majority = |nodes: &BTreeSet<NodeId>| nodes.len() > voters.len() / 2;
+        has_connected_quorum(voters, |from, to| self.reaches(from, to), is_majority)
     }
 
     /// Returns whether a member that responded could not reach another one.

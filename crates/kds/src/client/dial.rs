@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,17 +10,19 @@ use higuma_model::Backoff;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio_io_timeout::TimeoutReader;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::Disconnect;
-use crate::server::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
+use crate::server::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, SILENCE_TIMEOUT};
 
 /// Time allowed to connect before trying the next node.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
+const DEFAULT_PORT: u16 = 80;
 const DEFAULT_TLS_PORT: u16 = 443;
 
 /// Backoff bounds. The first delay is short because another node is probably available. The maximum
@@ -35,6 +38,11 @@ pub enum AddressError {
     #[error("invalid global address {address:?}: {reason}")]
     Invalid { address: String, reason: String },
 }
+
+/// One end of a connection.
+pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
 #[derive(Clone)]
 pub(super) struct Dialer {
@@ -90,23 +98,21 @@ impl Dialer {
     /// Returns a dialer for each IP address of the node at `index`, and at least one.
     pub(super) async fn for_each_address(&self, index: usize) -> Vec<Self> {
         let count = match self.tls {
-            Some(_) => resolve(self.endpoints[index].uri(), 0).await.unwrap_or_default().len(),
+            Some(_) => {
+                let addresses = resolve(self.endpoints[index].uri(), DEFAULT_TLS_PORT, 0).await;
+                addresses.unwrap_or_default().len()
+            }
             None => 1,
         };
         (0..count.max(1)).map(|round| Self { index, round, ..self.clone() }).collect()
     }
 
     pub(super) async fn connect(&self) -> Result<Channel, Disconnect> {
-        let endpoint = &self.endpoints[self.index];
-        let connected = match self.tls.clone() {
-            None => plain(endpoint).await,
-            Some(config) => {
-                let round = self.round;
-                let connector =
-                    tower::service_fn(move |uri| connect_tls(config.clone(), uri, round));
-                endpoint.connect_with_connector(connector).await
-            }
-        };
+        let tls = self.tls.clone();
+        let round = self.round;
+        let connector = tower::service_fn(move |uri| open(uri, tls.clone(), round));
+
+        let connected = self.endpoints[self.index].connect_with_connector(connector).await;
         connected.map_err(|error| {
             let mut reason = error.to_string();
             let mut source = std::error::Error::source(&error);
@@ -119,28 +125,43 @@ impl Dialer {
     }
 }
 
-#[cfg(feature = "simulation")]
-use crate::simulated::connect as plain;
-
-/// Connects without TLS.
-#[cfg(not(feature = "simulation"))]
-async fn plain(endpoint: &Endpoint) -> Result<Channel, tonic::transport::Error> {
-    endpoint.connect().await
-}
-
-/// Connects with TLS and verifies the server against the current roots of `config`.
-async fn connect_tls(
-    config: Arc<ClientConfig>,
+/// Opens a connection. With `tls`, it verifies the server against the current roots.
+async fn open(
     uri: Uri,
+    tls: Option<Arc<ClientConfig>>,
     round: usize,
-) -> io::Result<TokioIo<TlsStream<TcpStream>>> {
+) -> io::Result<TokioIo<Box<dyn Connection>>> {
+    let default_port = if tls.is_some() { DEFAULT_TLS_PORT } else { DEFAULT_PORT };
+    let stream = fail_on_silence(connect_tcp(&uri, default_port, round).await?);
+    let Some(config) = tls else { return Ok(TokioIo::new(Box::new(stream))) };
+
     let name = ServerName::try_from(host(&uri).to_owned());
     let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+    let stream = TlsConnector::from(config).connect(name, stream).await?;
+    Ok(TokioIo::new(Box::new(stream)))
+}
 
-    let addresses = resolve(&uri, round).await?;
+async fn connect_tcp(
+    uri: &Uri,
+    default_port: u16,
+    round: usize,
+) -> io::Result<Box<dyn Connection>> {
+    #[cfg(feature = "simulation")]
+    if let Some(connect) = crate::simulated::CONNECT.get() {
+        return Ok(connect(uri.clone()).await?.into_inner());
+    }
+
+    let addresses = resolve(uri, default_port, round).await?;
     let stream = TcpStream::connect(&addresses[..]).await?;
     stream.set_nodelay(true)?;
-    Ok(TokioIo::new(TlsConnector::from(config).connect(name, stream).await?))
+    Ok(Box::new(stream))
+}
+
+/// Makes reads fail after [`SILENCE_TIMEOUT`]. Pings keep an idle connection from falling silent.
+fn fail_on_silence<S: Connection>(stream: S) -> Pin<Box<TimeoutReader<S>>> {
+    let mut reader = TimeoutReader::new(stream);
+    reader.set_timeout(Some(SILENCE_TIMEOUT));
+    Box::pin(reader)
 }
 
 fn host(uri: &Uri) -> &str {
@@ -148,8 +169,8 @@ fn host(uri: &Uri) -> &str {
 }
 
 /// Returns the addresses of a node in the order in which to try them.
-async fn resolve(uri: &Uri, round: usize) -> io::Result<Vec<SocketAddr>> {
-    let port = uri.port_u16().unwrap_or(DEFAULT_TLS_PORT);
+async fn resolve(uri: &Uri, default_port: u16, round: usize) -> io::Result<Vec<SocketAddr>> {
+    let port = uri.port_u16().unwrap_or(default_port);
     let addresses = higuma_resolver::resolve(host(uri), port).await?;
     Ok(rotate(addresses, round))
 }

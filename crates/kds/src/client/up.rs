@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use higuma_model::Snapshot;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use super::Disconnect;
 use super::down::QUEUE_CAPACITY;
+use super::pacing::Pacer;
 use crate::hello::{self, Hello};
 use crate::inbox::Inbox;
 use crate::wire::Direction;
@@ -36,13 +38,18 @@ pub(super) async fn run(
     let cursor = hello::read_position(response.metadata())?;
     let mut requests = response.into_inner();
     let mut sender = Sender::new(Direction::ToGlobal(zone.clone()), snapshot, cursor);
+    let mut pacer = Pacer::new();
+    let mut sent_at = Instant::now();
     loop {
         if let StreamState::Fenced(reason) = sender.state() {
             return Err(Disconnect::Rejected(format!(
                 "the global control plane rejects updates from this zone: {reason}"
             )));
         }
+
+        sender.set_batch_target(pacer.target_bytes());
         for response in sender.advance()? {
+            sent_at = Instant::now();
             let sent = responses.send(response).await;
             sent.map_err(|_| {
                 Disconnect::Failed("connection to the global node closed".to_owned())
@@ -53,7 +60,12 @@ pub(super) async fn run(
             request = requests.message() => match request? {
                 Some(request) => {
                     let sending = sender.state() == StreamState::Sending;
+                    let in_flight = sender.bytes_in_flight();
                     sender.receive(&request)?;
+
+                    if let Some(bytes) = in_flight && sender.bytes_in_flight().is_none() {
+                        pacer.record(bytes, sent_at.elapsed());
+                    }
                     if sending && let Some(version) = sender.complete_version() {
                         acknowledged.send_replace(Some(version));
                     }

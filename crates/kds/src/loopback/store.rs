@@ -21,6 +21,8 @@ pub(super) struct Store {
     pub(super) state: watch::Sender<Arc<Snapshot>>,
     pub(super) events: mpsc::UnboundedSender<ZoneEvent>,
     pub(super) reports: watch::Sender<Option<ZoneReport>>,
+    /// The number of resources in each batch that was applied.
+    pub(super) batch_lengths: watch::Sender<Vec<usize>>,
     /// Stream directions that are rejected for all zones.
     pub(super) denied_flows: &'static [Flow],
     /// Whether read index requests succeed.
@@ -34,6 +36,7 @@ impl Store {
             state: watch::channel(state).0,
             events,
             reports: watch::channel(None).0,
+            batch_lengths: watch::Sender::default(),
             denied_flows: &[],
             has_quorum: true,
         };
@@ -62,6 +65,7 @@ impl Store {
 #[tonic::async_trait]
 impl Inbox for Store {
     async fn apply(&self, batch: Batch) -> Result<(), InboxError> {
+        self.batch_lengths.send_modify(|lengths| lengths.push(batch.upserts.len()));
         self.state.send_modify(|state| *state = Arc::new(write(state, &batch)));
         Ok(())
     }

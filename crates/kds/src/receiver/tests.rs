@@ -97,6 +97,29 @@ fn resume_sends_only_changes_and_removals() {
 }
 
 #[test]
+fn position_within_backlog_is_not_caught_up() {
+    let mut global = global();
+    let mut link = Link::open(&global, synced(&global));
+    link.settle().unwrap();
+    link.sender.set_batch_target(1);
+
+    // The first batch passes the creation of "b", but holds only "c".
+    global.policy("b");
+    global.policy("c");
+    global.delete(Kind::TrafficPermission, "b");
+    global.policy("b");
+    link.sender.update(global.latest()).unwrap();
+    for response in link.sender.advance().unwrap() {
+        link.deliver(response);
+    }
+    assert_eq!(link.batches.len(), 1);
+    assert!(!link.receiver.is_caught_up());
+
+    link.settle().unwrap();
+    assert!(link.receiver.is_caught_up());
+}
+
+#[test]
 fn different_history_fences_without_changes() {
     let zone = synced(&global());
     let mut other_epoch = History::new(CLUSTER);

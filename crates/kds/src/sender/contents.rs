@@ -116,6 +116,11 @@ impl Inventory {
 }
 
 impl Contents {
+    /// Returns the size that counts toward the [`BatchLimits`].
+    pub(super) fn size(&self) -> usize {
+        self.bytes.max(self.encoded)
+    }
+
     pub(super) fn entries(&self) -> u32 {
         let count: usize =
             self.by_kind.values().map(|(upserts, removed)| upserts.len() + removed.len()).sum();

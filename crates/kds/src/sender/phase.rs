@@ -33,6 +33,8 @@ pub(super) enum Phase {
     },
     InFlight {
         nonce: String,
+        /// `None` for a mark.
+        batch_bytes: Option<usize>,
         next: Box<Self>,
     },
     Fenced {

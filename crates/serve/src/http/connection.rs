@@ -54,6 +54,12 @@ impl Connection {
         if self.limits.adaptive_window {
             limit_unsent_data(&stream).context("send buffer")?;
         }
+        #[cfg(target_os = "linux")]
+        if let Some(timeout) = self.limits.unacknowledged {
+            let socket = socket2::SockRef::from(&stream);
+            socket.set_tcp_user_timeout(Some(timeout)).context("user timeout")?;
+        }
+
         match &self.tls {
             None => {
                 let peer = Peer { addr: self.addr, tls: false, certificate: None };
