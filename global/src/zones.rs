@@ -23,7 +23,7 @@ mod streams;
 mod tests;
 mod verify;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -82,16 +82,13 @@ impl ZoneRegistry {
 
     /// Rejects a batch that grows a zone's resources beyond half of the quota.
     fn check_quota(&self, zone: &str, batch: &SyncBatch) -> Result<(), InboxError> {
-        let (state, share) = (self.store.snapshot(), self.quota / 2);
-        let size = |resource: &Resource| resource.size() as u64;
-        let added: u64 = batch.upserts.iter().map(size).sum();
-        if state.bytes() + added <= share {
-            return Ok(());
-        }
-        let keys = batch.upserts.iter().map(|resource| &resource.key).chain(&batch.removed);
-        let replaced = BTreeSet::from_iter(keys).into_iter().filter_map(|key| state.get(key));
-        let growth = added.saturating_sub(replaced.map(|resource| size(resource)).sum());
-        if growth == 0 || owned_by(&state, zone).map(size).sum::<u64>() + growth <= share {
+        let state = self.store.snapshot();
+        let share = self.quota / 2;
+        let growth = growth(&state, batch, |_| true);
+
+        // The size of the whole state is known, but the zone's must be added up.
+        let owned = || owned_by(&state, zone).map(|resource| resource.size() as u64).sum::<u64>();
+        if growth == 0 || state.bytes() + growth <= share || owned() + growth <= share {
             return Ok(());
         }
         Err(InboxError::Rejected(format!(
@@ -322,15 +319,28 @@ impl Zones for ZoneRegistry {
     }
 }
 
+/// Returns the bytes that the resources selected by `counts` grow by, with a batch and the changes that its
+/// sender has staged.
+fn growth(state: &Snapshot, batch: &SyncBatch, counts: fn(&Resource) -> bool) -> u64 {
+    let mut values: BTreeMap<&Key, Option<&Resource>> =
+        state.staged_changes(batch.zone.as_deref()).collect();
+    values.extend(batch.removed.iter().map(|key| (key, None)));
+    values.extend(batch.upserts.iter().map(|resource| (&resource.key, Some(resource))));
+
+    let size = |resource: &Resource| if counts(resource) { resource.size() as u64 } else { 0 };
+    let mut added = 0;
+    let mut replaced = 0;
+    for (key, value) in values {
+        added += value.map_or(0, size);
+        replaced += state.get(key).map_or(0, |resource| size(resource));
+    }
+    added.saturating_sub(replaced)
+}
+
 /// Rejects a batch that takes a zone's policies beyond what its own admission allows. A copy is
 /// less than twice the size of the original.
 fn check_policy_quota(state: &Snapshot, zone: &str, batch: &SyncBatch) -> Result<(), InboxError> {
-    let added: usize =
-        batch.upserts.iter().filter(|r| r.is_zone_policy()).map(Resource::size).sum();
-    let keys = batch.upserts.iter().map(|resource| &resource.key).chain(&batch.removed);
-    let replaced = BTreeSet::from_iter(keys).into_iter().filter_map(|key| state.get(key));
-    let replaced = replaced.filter(|r| r.is_zone_policy()).map(|r| r.size());
-    let growth = added.saturating_sub(replaced.sum());
+    let growth = growth(state, batch, Resource::is_zone_policy) as usize;
     if growth == 0 || state.zone_policy_bytes(zone) + growth <= 2 * MAX_ZONE_POLICY_BYTES {
         return Ok(());
     }

@@ -27,7 +27,7 @@ pub(crate) struct StartLatch(Arc<watch::Sender<bool>>);
 impl StartLatch {
     /// Creates a latch that is open if the zone is standalone or has synced before.
     pub(crate) fn new(role: &Role, snapshot: &Snapshot) -> Self {
-        // A partial initial sync leaves the version at 0.
+        // Before cluster version 15, a partial first version leaves the position at 0.
         let has_synced = snapshot.upstream().is_some_and(|position| position.version > 0);
         let can_serve = matches!(role, Role::Standalone(_)) || has_synced;
         Self(Arc::new(watch::Sender::new(can_serve)))

@@ -72,7 +72,14 @@ async fn seed(dir: &Path) {
             .resource(Owner::zone("west"), 4),
     ];
     let position = Upstream { cluster: ClusterId(5), epoch: 1, version: 4 };
-    let received = SyncBatch { zone: None, position, base_version: None, upserts, removed: vec![] };
+    let received = SyncBatch {
+        zone: None,
+        position,
+        base_version: None,
+        upserts,
+        removed: vec![],
+        is_partial: false,
+    };
     write(dir, vec![Operation::Receive(received)]).await;
 }
 

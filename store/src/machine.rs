@@ -265,7 +265,7 @@ fn receive(
             zones::check_not_replaced(next, zone, position.cluster)?;
             next.cursor(zone)
         }
-        None => next.upstream(),
+        None => next.resume_position(),
     };
     if let Some(cursor) = cursor {
         if cursor.cluster != position.cluster {
@@ -296,7 +296,7 @@ fn adopt(
     receiver: &Owner,
     adopted: &Adoption,
 ) -> Result<(), ApplyRejection> {
-    if next.upstream() != Some(adopted.replaces) {
+    if next.resume_position() != Some(adopted.replaces) {
         let reason = "the zone's sync position changed after the adoption was requested".to_owned();
         return Err(ApplyRejection::Stale { detail: reason });
     }
@@ -314,32 +314,36 @@ fn apply_batch(
     receiver: &Owner,
     received: &SyncBatch,
 ) -> Result<(), ApplyRejection> {
-    for key in &received.removed {
-        if let Some(resource) = next.get(key) {
-            check_remote_owner(resource, &resource.owner, receiver)?;
-            check_sender_owns(resource, received)?;
-            next.remove(key, version);
-        }
+    check_batch_owners(next, receiver, received)?;
+    if let Some(zone) = &received.zone {
+        next.set_cursor(zone.clone(), received.position, version);
+    }
+
+    next.stage(received, version);
+    if !received.is_partial {
+        let may_write = |owner: &Owner| match &received.zone {
+            Some(zone) => *owner == Owner::Zone(zone.clone()),
+            None => owner != receiver,
+        };
+        next.publish_staged(received.zone.as_deref(), may_write, version);
+    }
+    Ok(())
+}
+
+/// Checks that the sender may write everything in its batch.
+fn check_batch_owners(
+    state: &Snapshot,
+    receiver: &Owner,
+    received: &SyncBatch,
+) -> Result<(), ApplyRejection> {
+    for resource in received.removed.iter().filter_map(|key| state.get(key)) {
+        check_remote_owner(resource, &resource.owner, receiver)?;
+        check_sender_owns(resource, received)?;
     }
     for resource in &received.upserts {
-        let before = next.get(&resource.key);
-        check_remote_owner(
-            resource,
-            before.map_or(&resource.owner, |before| &before.owner),
-            receiver,
-        )?;
+        let before = state.get(&resource.key).map_or(&resource.owner, |before| &before.owner);
+        check_remote_owner(resource, before, receiver)?;
         check_sender_owns(resource, received)?;
-        let copy = Resource { modified_at: version, ..resource.clone() };
-        let unchanged = before.is_some_and(|before| {
-            **before == Resource { modified_at: before.modified_at, ..copy.clone() }
-        });
-        if !unchanged {
-            next.put(Arc::new(copy));
-        }
-    }
-    match &received.zone {
-        Some(zone) => next.set_cursor(zone.clone(), received.position, version),
-        None => next.set_upstream(received.position, version),
     }
     Ok(())
 }

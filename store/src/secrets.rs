@@ -188,6 +188,9 @@ impl SecretsKeys {
                 self.decrypt_spec(&resource.key, &mut resource.spec)?;
             }
         }
+        for resource in contents.staged.iter_mut().flat_map(|batch| &mut batch.upserts) {
+            self.decrypt_spec(&resource.key, &mut resource.spec)?;
+        }
         Ok(())
     }
 

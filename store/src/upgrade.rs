@@ -2,7 +2,8 @@
 //! command, resource or secret encoding gets a version here and is not proposed below it.
 
 use higuma_model::{
-    Audience, Check, ClusterVersion, Draft, Key, Operation, Resource, Snapshot, Transaction, labels,
+    Audience, Check, ClusterVersion, Draft, Key, Operation, Snapshot, SyncBatch, Transaction,
+    labels,
 };
 
 /// The range of cluster versions that a binary supports.
@@ -16,7 +17,7 @@ impl SupportedVersions {
     /// The range for this binary, which must overlap with the previous release. `oldest` may
     /// increase by one per release; once it exceeds [`ClusterVersion::FIRST`], new clusters must
     /// start there too.
-    pub const CURRENT: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(14) };
+    pub const CURRENT: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(15) };
 
     /// Decodes a member's advertised range. Releases that predate cluster versions send 0.
     pub(crate) fn from_wire(oldest: u32, newest: u32) -> Self {
@@ -93,8 +94,8 @@ pub(crate) fn required_version(transaction: &Transaction, state: &Snapshot) -> C
         Operation::Put(draft) => required_for_key(&draft.key, state),
         Operation::Delete(_) | Operation::DeleteMesh(_) => ClusterVersion::FIRST,
         Operation::DeleteZone(_) | Operation::ReplaceStore(_) => ZONE_OPERATIONS,
-        Operation::Receive(received) => required_for_all(&received.upserts, state),
-        Operation::Adopt(adopted) => required_for_all(&adopted.batch.upserts, state),
+        Operation::Receive(received) => required_for_batch(received, state),
+        Operation::Adopt(adopted) => required_for_batch(&adopted.batch, state),
     };
     let for_check = |check: &Check| match check {
         Check::Epoch(_) => EPOCH_CHECKS,
@@ -106,12 +107,14 @@ pub(crate) fn required_version(transaction: &Transaction, state: &Snapshot) -> C
     required.unwrap_or(ClusterVersion::FIRST)
 }
 
-fn required_for_all(resources: &[Resource], state: &Snapshot) -> ClusterVersion {
-    let required = resources.iter().map(|resource| match resource.is_zone_policy() {
+fn required_for_batch(batch: &SyncBatch, state: &Snapshot) -> ClusterVersion {
+    let minimum =
+        if batch.is_partial { ClusterVersion::STAGED_SYNC } else { ClusterVersion::FIRST };
+    let required = batch.upserts.iter().map(|resource| match resource.is_zone_policy() {
         true => ClusterVersion::ZONE_POLICIES.max(required_for_key(&resource.key, state)),
         false => required_for_key(&resource.key, state),
     });
-    required.max().unwrap_or(ClusterVersion::FIRST)
+    required.fold(minimum, Ord::max)
 }
 
 fn required_for_key(key: &Key, state: &Snapshot) -> ClusterVersion {
@@ -141,7 +144,8 @@ mod tests {
     use std::sync::Arc;
 
     use higuma_model::{
-        ClusterId, Kind, Labels, Owner, RequestId, SecretBytes, Spec, Timestamp, WriteOptions,
+        ClusterId, Kind, Labels, Owner, RequestId, Resource, SecretBytes, Spec, Timestamp,
+        WriteOptions,
     };
 
     use super::*;

@@ -119,6 +119,7 @@ impl AdoptionPlan {
             upserts: self.upserts.clone(),
             removed: self.removed.iter().map(|resource| resource.key.clone()).collect(),
             rejected: self.rejected.clone(),
+            is_partial: false,
         }
     }
 }

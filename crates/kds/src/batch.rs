@@ -50,6 +50,8 @@ pub struct Batch {
     pub removed: Vec<Key>,
     /// Rejected resources. The receiver keeps their previous values until a newer version arrives.
     pub rejected: Vec<Verdict>,
+    /// Whether the store must hide the batch until the rest of its backlog has arrived.
+    pub is_partial: bool,
 }
 
 impl Batch {
@@ -59,9 +61,15 @@ impl Batch {
             Direction::ToZone(_) => None,
             Direction::ToGlobal(zone) => Some(zone),
         };
-        let (position, base_version) = (self.position, self.from);
-        let (upserts, removed) = (self.upserts, self.removed);
-        (SyncBatch { zone, position, base_version, upserts, removed }, self.rejected)
+        let batch = SyncBatch {
+            zone,
+            position: self.position,
+            base_version: self.from,
+            upserts: self.upserts,
+            removed: self.removed,
+            is_partial: self.is_partial,
+        };
+        (batch, self.rejected)
     }
 
     /// Merges consecutive parts of a full list. A resource missing from one part is removed only if
@@ -79,7 +87,7 @@ impl Batch {
         self.upserts.extend(next.upserts);
         self.removed.extend(next.removed);
         self.rejected.extend(next.rejected);
-        Self { position: next.position, ..self }
+        Self { position: next.position, is_partial: next.is_partial, ..self }
     }
 
     /// Returns the zone that sends or receives the batch.

@@ -270,7 +270,7 @@ impl Session {
         let channel: Channel = dialer.connect().await?;
         let local = self.previewer.snapshots.borrow().clone();
         let store = local.cluster();
-        if local.upstream().is_none() {
+        if local.resume_position().is_none() {
             owned::recover(&self.previewer.zone, store, &*self.inbox, channel.clone()).await?;
         }
         let opened = CancellationToken::new();

@@ -129,7 +129,7 @@ impl World {
                 local.put(Kind::ZoneIngress, "other", Owner::Global, Audience::AllZones);
             }
         }
-        let local = (*local.latest()).clone();
+        let local = crate::testing::upgraded(&local.latest());
         let mut world = Self {
             sender: Sender::new(direction.clone(), history.latest(), None),
             receiver: Receiver::new(direction.clone(), None, None),
@@ -150,7 +150,7 @@ impl World {
 
     fn durable(&self) -> Option<Position> {
         match &self.direction {
-            Direction::ToZone(_) => self.local.upstream(),
+            Direction::ToZone(_) => self.local.resume_position(),
             Direction::ToGlobal(zone) => self.local.cursor(zone),
         }
     }
@@ -257,7 +257,11 @@ impl World {
                 Action::Apply(batch) => {
                     assert_eq!(batch.rejected, [], "unexpected rejection");
                     let before = self.durable();
+                    let visible = copy(&self.direction, &self.local);
                     self.local = write(&self.local, &batch);
+                    if batch.is_partial {
+                        assert_eq!(copy(&self.direction, &self.local), visible);
+                    }
                     let position = batch.position;
                     let advances = |before: Position| match batch.replaces {
                         Some(_) => before.version <= position.version,
@@ -278,12 +282,11 @@ impl World {
     /// Asserts that the copy matches the view at `position` and that foreign resources are
     /// unchanged.
     fn check(&self, position: Position) {
-        match self.batch_limit {
-            None => {
-                let state = self.history.at(position.version);
-                assert_eq!(copy(&self.direction, &self.local), view(&self.direction, &state));
-            }
-            Some(_) => self.check_part(position.version),
+        if self.local.has_staged(self.direction.sender()) {
+            self.check_part(position.version);
+        } else {
+            let state = self.history.at(position.version);
+            assert_eq!(copy(&self.direction, &self.local), view(&self.direction, &state));
         }
         let others = |state: &Snapshot| -> Vec<_> {
             state.iter().filter(|r| !self.direction.may_write(&r.owner)).cloned().collect()
@@ -293,7 +296,8 @@ impl World {
 
     /// Checks a partial sync: resources last changed at or before `version` must be up to date.
     fn check_part(&self, version: u64) {
-        let (copy, state) = (copy(&self.direction, &self.local), self.history.latest());
+        let copy = copy(&self.direction, &self.direction.received(&self.local));
+        let state = self.history.latest();
         let mut newest = view(&self.direction, &state);
         // Skip resources whose visibility depends on a later change to zone east or west.
         let changed_later = |zone| {

@@ -10,7 +10,7 @@ mod staging;
 
 use std::collections::BTreeSet;
 
-use higuma_model::{ClusterId, Kind, Snapshot};
+use higuma_model::{ClusterId, ClusterVersion, Kind, Snapshot};
 use prost::Message as _;
 
 use crate::batch::{Batch, Position, Verdict};
@@ -128,6 +128,7 @@ impl Receiver {
         synced_kinds: &BTreeSet<Kind>,
         local: &Snapshot,
     ) -> Vec<Request> {
+        let local = &self.direction.received(local);
         let subscribe = |kind: Kind| {
             // Include digests: an older binary may have stored a version without some of its
             // fields.
@@ -180,7 +181,7 @@ impl Receiver {
         match commit.step() {
             CommitStep::Opening => self.on_opening(&commit, at, response.nonce, local),
             CommitStep::Batch => self.on_batch(&commit, at, response.nonce, local),
-            CommitStep::Mark => self.on_mark(at, &response.nonce),
+            CommitStep::Mark => self.on_mark(at, response.nonce, local),
             CommitStep::Unspecified => Err(ReceiveError::Protocol("unknown commit step")),
         }
     }
@@ -222,9 +223,9 @@ impl Receiver {
         self.staged = StagedBatch::default();
         let mut actions = vec![Action::Accepted];
         if mode == ResumeMode::Inventory {
-            actions.extend(
-                inventory(&self.direction, local, commit.digests).into_iter().map(Action::reply),
-            );
+            let received = self.direction.received(local);
+            let inventory = inventory(&self.direction, &received, commit.digests);
+            actions.extend(inventory.into_iter().map(Action::reply));
         }
         let ack = messages::ack(&self.direction, Commit::TYPE, &nonce);
         actions.push(Action::reply(ack));
@@ -252,17 +253,30 @@ impl Receiver {
             _ => PruneMode::Never,
         };
         let validated = staged.validate(&self.direction, local, prune_mode);
-        let mass_removal = (handshake.mode == ResumeMode::Inventory)
-            .then(|| fence::mass_removal(&self.direction, &validated.removed, local))
-            .flatten();
-        if let Some(fence) = mass_removal {
-            return Ok(self.fence(fence, &nonce));
+        if handshake.mode == ResumeMode::Inventory {
+            let received = self.direction.received(local);
+            if let Some(fence) = fence::mass_removal(&self.direction, &validated.removed, &received)
+            {
+                return Ok(self.fence(fence, &nonce));
+            }
         }
         self.handshake = Some(Handshake { mode: ResumeMode::Resume, ..handshake });
         self.is_incomplete = commit.part || commit.backlog;
+        Ok(vec![self.apply(validated, at, nonce, local)])
+    }
+
+    /// Returns the action that writes `validated` with the position `at`.
+    fn apply(
+        &mut self,
+        validated: ValidatedBatch,
+        at: Position,
+        nonce: String,
+        local: &Snapshot,
+    ) -> Action {
         let ValidatedBatch { upserts, removed, rejected } = validated;
+        let can_stage = local.cluster_version() >= ClusterVersion::STAGED_SYNC;
         self.pending = Some(PendingBatch { nonce, position: at, rejected: rejected.clone() });
-        Ok(vec![Action::Apply(Batch {
+        Action::Apply(Batch {
             direction: self.direction.clone(),
             position: at,
             from: self.persisted_version(local),
@@ -270,13 +284,14 @@ impl Receiver {
             upserts,
             removed,
             rejected,
-        })])
+            is_partial: self.is_incomplete && can_stage,
+        })
     }
 
     /// Returns the persisted version. It can trail the position because marks are not persisted.
     fn persisted_version(&self, local: &Snapshot) -> Option<u64> {
         let persisted = match &self.direction {
-            Direction::ToZone(_) => local.upstream(),
+            Direction::ToZone(_) => local.resume_position(),
             Direction::ToGlobal(zone) => local.cursor(zone),
         };
         persisted.map(|position| position.version)
@@ -289,10 +304,15 @@ impl Receiver {
         let is_synced_zone =
             matches!(self.direction, Direction::ToZone(_)) && self.position.is_some();
         let replaces = |persisted: &Position| persisted.cluster != at.cluster || *persisted == at;
-        local.upstream().filter(|persisted| is_synced_zone && replaces(persisted))
+        local.resume_position().filter(|persisted| is_synced_zone && replaces(persisted))
     }
 
-    fn on_mark(&mut self, at: Position, nonce: &str) -> Result<Vec<Action>, ReceiveError> {
+    fn on_mark(
+        &mut self,
+        at: Position,
+        nonce: String,
+        local: &Snapshot,
+    ) -> Result<Vec<Action>, ReceiveError> {
         self.check_history(at)?;
         if self.staged.entries() > 0 {
             return Err(ReceiveError::Protocol("mark sent during an open batch"));
@@ -300,8 +320,15 @@ impl Receiver {
         if self.position.is_none_or(|current| at.version < current.version) {
             return Err(ReceiveError::Protocol("mark moves the position backward"));
         }
+
+        // An earlier stream was interrupted, and the rest of its backlog has become irrelevant.
+        if local.has_staged(self.direction.sender()) {
+            self.is_incomplete = false;
+            return Ok(vec![self.apply(ValidatedBatch::default(), at, nonce, local)]);
+        }
+
         self.position = Some(at);
-        let ack = messages::ack(&self.direction, Commit::TYPE, nonce);
+        let ack = messages::ack(&self.direction, Commit::TYPE, &nonce);
         Ok(vec![Action::Advanced(at), Action::reply(ack)])
     }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use higuma_model::{
-    Audience, ClusterId, Epoch, Key, Kind, Labels, Owner, Resource, Scope, Snapshot, Spec,
-    Timestamp,
+    Audience, ClusterId, ClusterVersion, Epoch, Key, Kind, Labels, Owner, Resource, Scope,
+    Snapshot, Spec, Timestamp,
 };
 
 use crate::batch::Batch;
@@ -138,6 +138,15 @@ impl History {
     }
 }
 
+/// Returns `state` at the cluster version that stages backlogs.
+pub(crate) fn upgraded(state: &Snapshot) -> Snapshot {
+    let mut state = state.clone();
+    while state.cluster_version() < ClusterVersion::STAGED_SYNC {
+        state.upgrade(state.cluster_version().next());
+    }
+    state
+}
+
 pub(crate) fn key(kind: Kind, name: &str) -> Key {
     let mesh = if kind.scope() == Scope::Mesh { "default" } else { "" };
     Key::new(kind, mesh, name)
@@ -179,14 +188,8 @@ pub(crate) fn copy(direction: &Direction, state: &Snapshot) -> BTreeMap<Key, u64
 pub(crate) fn write(local: &Snapshot, batch: &Batch) -> Snapshot {
     let mut state = local.clone();
     let at = state.version() + 1;
-    for resource in &batch.upserts {
-        state.put(Arc::new(Resource { modified_at: at, ..resource.clone() }));
-    }
-    for key in &batch.removed {
-        state.remove(key, at);
-    }
     let persisted = match &batch.direction {
-        Direction::ToZone(_) => local.upstream(),
+        Direction::ToZone(_) => local.resume_position(),
         Direction::ToGlobal(zone) => local.cursor(zone),
     };
     let current = persisted.map_or(0, |position| position.version);
@@ -198,9 +201,14 @@ pub(crate) fn write(local: &Snapshot, batch: &Batch) -> Snapshot {
         "batch starts at {:?}, store is at {current}",
         batch.from
     );
-    match &batch.direction {
-        Direction::ToZone(_) => state.set_upstream(batch.position, at),
-        Direction::ToGlobal(zone) => state.set_cursor(zone.clone(), batch.position, at),
+
+    if let Direction::ToGlobal(zone) = &batch.direction {
+        state.set_cursor(zone.clone(), batch.position, at);
+    }
+    state.stage(&batch.clone().into_received().0, at);
+    if !batch.is_partial {
+        let may_write = |owner: &Owner| batch.direction.may_write(owner);
+        state.publish_staged(batch.direction.sender(), may_write, at);
     }
     state
 }

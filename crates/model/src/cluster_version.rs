@@ -24,6 +24,9 @@ impl ClusterVersion {
     /// The first version with the checks that allow admission against a node's local state.
     pub const READ_SETS: Self = Self(14);
 
+    /// The first version that hides the parts of a synced backlog until all have arrived.
+    pub const STAGED_SYNC: Self = Self(15);
+
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)

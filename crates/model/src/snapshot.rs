@@ -4,6 +4,7 @@ mod contents;
 mod encryption;
 mod requests;
 mod resources;
+mod staged;
 mod succession;
 mod zones;
 
@@ -24,6 +25,7 @@ pub use zones::MAX_REPLACED_STORES;
 
 use requests::Requests;
 use resources::{Resources, Tombstones};
+use staged::Staged;
 use zones::Zones;
 
 /// Maximum number of tombstones (about 6.5 MB). Beyond it, the oldest are dropped and the horizon
@@ -97,6 +99,7 @@ pub struct Snapshot {
     predecessors: Vector<Upstream>,
     upstream: Option<Upstream>,
     zones: Zones,
+    staged: Staged,
     encryption: Option<Encryption>,
 }
 
@@ -113,6 +116,7 @@ impl Snapshot {
             predecessors: Vector::new(),
             upstream: None,
             zones: Zones::default(),
+            staged: Staged::new(),
             encryption: None,
         }
     }
@@ -135,6 +139,7 @@ impl Snapshot {
         self.tombstones.horizon()
     }
 
+    /// Returns the position in the global's history that this zone's resources reflect.
     pub fn upstream(&self) -> Option<Upstream> {
         self.upstream
     }

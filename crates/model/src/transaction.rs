@@ -160,6 +160,9 @@ pub struct SyncBatch {
     /// Resources with their owner's `version` and timestamps. `modified_at` is set at apply time.
     pub upserts: Vec<Resource>,
     pub removed: Vec<Key>,
+    /// Whether more of the same backlog follows. Such a batch is [staged](crate::Snapshot::stage),
+    /// and becomes visible with the next one that is not partial.
+    pub is_partial: bool,
 }
 
 /// The zone store to replace.

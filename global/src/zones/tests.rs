@@ -200,6 +200,7 @@ impl TestZone {
                 upserts: vec![],
                 removed: vec![],
                 rejected: vec![],
+                is_partial: false,
             };
             TestInbox(store.clone()).apply(batch).await.unwrap();
         }
@@ -389,6 +390,7 @@ async fn ignores_replay_and_rejects_other_store() {
             upserts: vec![web],
             removed: vec![],
             rejected: vec![],
+            is_partial: false,
         }
     };
     global.registry.apply(batch(9, None, 5)).await.unwrap();

@@ -61,6 +61,7 @@ mod tests {
     #[test]
     fn rejected_resource_blocks_delivery_until_removed() {
         let mut batch = Batch {
+            is_partial: false,
             direction: Direction::ToZone("east".into()),
             position: Position { cluster: ClusterId(1), epoch: 1, version: 9 },
             from: None,

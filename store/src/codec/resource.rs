@@ -19,6 +19,7 @@ impl From<&SyncBatch> for proto::SyncBatch {
             builds_on: received.base_version,
             upserts: received.upserts.iter().map(Into::into).collect(),
             removed: received.removed.iter().map(Into::into).collect(),
+            partial: received.is_partial,
         }
     }
 }
@@ -33,6 +34,7 @@ impl TryFrom<proto::SyncBatch> for SyncBatch {
             base_version: wire.builds_on,
             upserts: decode_all(wire.upserts)?,
             removed: decode_all(wire.removed)?,
+            is_partial: wire.partial,
         })
     }
 }

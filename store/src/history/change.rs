@@ -58,7 +58,7 @@ pub(super) fn apply_transaction(
     transaction: &Transaction,
     origin: Origin,
 ) -> (Outcome, Option<Change>) {
-    if !affects_history(transaction) {
+    if !affects_history(machine.snapshot(), transaction) {
         return (machine.apply(index, transaction), None);
     }
     let (outcome, edits) = match previous_values(machine.snapshot(), transaction) {
@@ -87,10 +87,12 @@ pub(super) fn apply_transaction(
 }
 
 /// Returns whether a transaction may change a recorded kind. Most only affect proxies.
-fn affects_history(transaction: &Transaction) -> bool {
+fn affects_history(state: &Snapshot, transaction: &Transaction) -> bool {
     let key = |key: &Key| has_history(key.kind());
     let received = |received: &higuma_model::SyncBatch| {
-        received.upserts.iter().any(|r| key(&r.key)) || received.removed.iter().any(key)
+        state.has_staged(received.zone.as_deref())
+            || received.upserts.iter().any(|r| key(&r.key))
+            || received.removed.iter().any(key)
     };
     transaction.operations.iter().any(|operation| match operation {
         Operation::Put(draft) => key(&draft.key),

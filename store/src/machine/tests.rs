@@ -60,7 +60,14 @@ fn resource(name: &str, owner: Owner, version: u64) -> Resource {
 
 fn received(version: u64, upserts: Vec<Resource>, removed: Vec<Key>) -> SyncBatch {
     let position = Upstream { cluster: ClusterId(9), epoch: 1, version };
-    SyncBatch { zone: Some("east".into()), position, base_version: None, upserts, removed }
+    SyncBatch {
+        zone: Some("east".into()),
+        position,
+        base_version: None,
+        upserts,
+        removed,
+        is_partial: false,
+    }
 }
 
 /// Returns the encoding of every resource, in order.
@@ -313,6 +320,36 @@ fn upgraded_global_applies_zone_batch_at_current_position() {
 }
 
 #[test]
+fn backlog_becomes_visible_with_its_last_part() {
+    let east = |name| resource(name, Owner::zone("east"), 1);
+    let receive = |index, batch| transaction(index, vec![Operation::Receive(batch)]);
+    let names = |machine: &Machine| -> Vec<String> {
+        machine.snapshot().iter().map(|resource| resource.key.name().to_owned()).collect()
+    };
+    let mut machine = machine();
+    machine.apply(1, &receive(1, received(1, vec![east("old")], vec![])));
+
+    let upserts = vec![east("new"), east("short-lived"), east("contested")];
+    let part = SyncBatch { is_partial: true, ..received(2, upserts, vec![east("old").key]) };
+    machine.apply(2, &receive(2, part));
+    assert_eq!(names(&machine), ["old"]);
+    assert_eq!(machine.snapshot().cursor("east").unwrap().version, 2);
+
+    // Another zone is not held up, and keeps a name that it takes.
+    let position = Upstream { cluster: ClusterId(10), epoch: 1, version: 1 };
+    let contested = resource("contested", Owner::zone("west"), 1);
+    let other = received(1, vec![contested.clone()], vec![]);
+    machine.apply(3, &receive(3, SyncBatch { zone: Some("west".into()), position, ..other }));
+    assert_eq!(names(&machine), ["contested", "old"]);
+
+    machine.apply(4, &receive(4, received(3, vec![east("last")], vec![east("short-lived").key])));
+    assert_eq!(names(&machine), ["contested", "last", "new"]);
+    assert_eq!(machine.snapshot().get(&contested.key).unwrap().owner, contested.owner);
+    assert_eq!(machine.snapshot().get(&east("new").key).unwrap().modified_at, 4);
+    assert!(!machine.snapshot().has_staged(Some("east")));
+}
+
+#[test]
 fn adoption_replaces_only_expected_position() {
     let zone = |random, operation| Transaction {
         writer: Owner::zone("east"),
@@ -325,6 +362,7 @@ fn adoption_replaces_only_expected_position() {
         base_version: None,
         upserts,
         removed,
+        is_partial: false,
     };
     let policy = |name: &str, version| Resource {
         key: Key::new(Kind::TrafficPermission, "default", name),

@@ -1,6 +1,6 @@
 use higuma_model::{
     ApplyRejection, Audience, ClusterId, Draft, Kind, Labels, Outcome, Owner, ReencryptedSecret,
-    RequestId, Snapshot, Timestamp, WriteOptions,
+    RequestId, Snapshot, SyncBatch, Timestamp, Upstream, WriteOptions,
 };
 use proptest::prelude::*;
 
@@ -270,4 +270,37 @@ fn reencryption_keeps_resource_versions() {
     let late = Encrypt { key: old, replaces: None, secrets: vec![] };
     let result = apply(&mut machine, 9, &codec::encode_encrypt(&late).unwrap());
     assert!(matches!(result, Ok(Outcome::Rejected(ApplyRejection::Stale { .. }))));
+}
+
+#[test]
+fn staged_secret_is_reencrypted_and_decrypted() {
+    let keys = ring(&[&key_line()]);
+    let key = keys.first().unwrap();
+    let mut global = Machine::new(ClusterId(7));
+    global.apply(1, &put(1, "a", b"data"));
+    let part = SyncBatch {
+        zone: None,
+        position: Upstream { cluster: ClusterId(7), epoch: 1, version: 1 },
+        base_version: None,
+        upserts: global.snapshot().iter().map(|resource| (**resource).clone()).collect(),
+        removed: Vec::new(),
+        is_partial: true,
+    };
+    let mut zone = Snapshot::new(ClusterId(8));
+    zone.stage(&part, 5);
+
+    zone.encrypt(key, &[], 6);
+    assert_eq!(zone.encryption().unwrap().since, None, "the staged secret is in plaintext");
+    let encrypted = keys.encrypt(&secret_key("a"), key, b"data").unwrap();
+    zone.encrypt(key, &[ReencryptedSecret { key: secret_key("a"), modified_at: 5, encrypted }], 7);
+    assert_eq!(zone.encryption().unwrap().since, Some(7));
+
+    // A file holds only the ciphertext.
+    let mut contents = Contents::from_snapshot(&zone);
+    let stored = crate::proto::SyncBatch::from(&contents.staged[0]);
+    contents.staged = vec![stored.try_into().unwrap()];
+    keys.decrypt_contents(&mut contents).unwrap();
+    let mut restored = Snapshot::from(contents);
+    restored.publish_staged(None, |_| true, 8);
+    assert_eq!(plaintext(&restored, "a"), b"data");
 }

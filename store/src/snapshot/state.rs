@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use higuma_model::{
     ClusterId, ClusterVersion, Contents, Encryption, Epoch, Key, KeyedRequest, Outcome, RequestId,
-    Resource, SecretsKeyId, Snapshot, Timestamp, Tombstone, Upstream,
+    Resource, SecretsKeyId, Snapshot, SyncBatch, Timestamp, Tombstone, Upstream,
 };
 use prost::Message;
 
@@ -31,8 +31,9 @@ mod section {
     pub(super) const UPGRADED: u32 = 9;
     pub(super) const ENCRYPTION: u32 = 10;
     pub(super) const REPLACED: u32 = 11;
+    pub(super) const STAGED: u32 = 12;
 
-    pub(super) const ALL: [u32; 11] = [
+    pub(super) const ALL: [u32; 12] = [
         STATE,
         EPOCHS,
         CURSORS,
@@ -44,6 +45,7 @@ mod section {
         UPGRADED,
         ENCRYPTION,
         REPLACED,
+        STAGED,
     ];
 }
 
@@ -199,6 +201,26 @@ pub(super) fn write(snapshot: &Snapshot, out: &mut Writer<'_>) -> std::io::Resul
         let stores = stores.iter().map(|store| cluster_bytes(*store)).collect();
         out.record(section::REPLACED, &proto::SnapshotReplaced { zone: zone.to_string(), stores })?;
     }
+    for batch in snapshot.staged_batches() {
+        write_staged(&batch, out)?;
+    }
+    Ok(())
+}
+
+/// Writes a record for the position and one for each change, because a record's size is limited.
+fn write_staged(batch: &SyncBatch, out: &mut Writer<'_>) -> std::io::Result<()> {
+    let mut empty = proto::SyncBatch::from(batch);
+    let upserts = std::mem::take(&mut empty.upserts);
+    let removed = std::mem::take(&mut empty.removed);
+    out.record(section::STAGED, &empty)?;
+
+    for resource in upserts {
+        let record = proto::SyncBatch { upserts: vec![resource], ..empty.clone() };
+        out.record(section::STAGED, &record)?;
+    }
+    for key in removed {
+        out.record(section::STAGED, &proto::SyncBatch { removed: vec![key], ..empty.clone() })?;
+    }
     Ok(())
 }
 
@@ -220,6 +242,9 @@ pub(super) fn sections(snapshot: &Snapshot) -> Vec<proto::SnapshotSection> {
     counts.extend(snapshot.encryption().map(|_| (section::ENCRYPTION, 1)));
     let replaced = snapshot.replaced().len();
     counts.extend((replaced > 0).then_some((section::REPLACED, replaced)));
+    let batches = snapshot.staged_batches();
+    let staged = batches.iter().map(|batch| 1 + batch.upserts.len() + batch.removed.len()).sum();
+    counts.extend((staged > 0).then_some((section::STAGED, staged)));
     let section = |(kind, records)| proto::SnapshotSection { kind, records: records as u64 };
     counts.into_iter().map(section).collect()
 }
@@ -305,6 +330,10 @@ fn read_record(contents: &mut Contents, kind: u32, record: Bytes) -> Result<(), 
             let proto::SnapshotReplaced { zone, stores } = decode_message(record)?;
             let stores: Result<_, _> = stores.iter().map(cluster_id).collect();
             contents.replaced.push((zone.into(), stores.map_err(describe)?));
+        }
+        section::STAGED => {
+            let batch: proto::SyncBatch = decode_message(record)?;
+            contents.staged.push(batch.try_into().map_err(describe)?);
         }
         section::UPGRADED => {
             let upgraded: proto::SnapshotUpgraded = decode_message(record)?;

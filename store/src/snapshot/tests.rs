@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use higuma_model::{
     Audience, Draft, Effect, Idempotency, Key, Kind, Labels, Operation, Owner, ReplacedStore,
-    RequestId, Spec, Timestamp, Transaction, WriteOptions,
+    RequestId, Spec, SyncBatch, Timestamp, Transaction, Upstream, WriteOptions,
 };
 
 use super::error::FormatError;
@@ -38,6 +38,27 @@ fn encode(state: &State) -> (Vec<u8>, Digest) {
 fn decode(bytes: &[u8]) -> Result<State, FormatError> {
     State::decode(Bytes::copy_from_slice(bytes), CLUSTER, &SecretsKeys::default())
         .map(|(state, _)| state)
+}
+
+#[test]
+fn staged_changes_round_trip() {
+    let mut state = state();
+    let mut snapshot = state.machine.snapshot().clone();
+    let resources: Vec<_> = snapshot.iter().map(|resource| (**resource).clone()).collect();
+    let part = SyncBatch {
+        zone: None,
+        position: Upstream { version: 20, ..snapshot.upstream().unwrap() },
+        base_version: None,
+        upserts: vec![resources[0].clone()],
+        removed: vec![resources[1].key.clone()],
+        is_partial: true,
+    };
+    snapshot.stage(&part, 42);
+    let zone = Some("east".into());
+    snapshot.stage(&SyncBatch { zone, upserts: Vec::new(), removed: Vec::new(), ..part }, 43);
+    state.machine = Machine::from_snapshot(snapshot, 0, 4);
+
+    assert_eq!(decode(&encode(&state).0).unwrap(), state);
 }
 
 fn put(index: u64, name: usize, length: usize) -> Transaction {

@@ -101,6 +101,7 @@ fn received(zone: Option<&str>) -> SyncBatch {
         base_version: Some(16),
         upserts: vec![upsert],
         removed: vec![Key::new(Kind::Dataplane, "default", "web-2")],
+        is_partial: false,
     }
 }
 

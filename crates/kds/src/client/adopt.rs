@@ -178,7 +178,7 @@ impl Previewer {
         dialer: &mut Dialer,
         retain_foreign: bool,
     ) -> Result<AdoptionPlan, PreviewError> {
-        if self.snapshots.borrow().upstream().is_none() {
+        if self.snapshots.borrow().resume_position().is_none() {
             return Err(PreviewError::NeverSynced);
         }
         let mut errors = Vec::new();
@@ -223,7 +223,9 @@ impl Previewer {
         let mut responses = response.into_inner();
         let mut merged: Option<Batch> = None;
         while let Some(response) = responses.message().await.map_err(describe)? {
+            // The adoption also makes the staged changes visible.
             let local = self.snapshots.borrow().clone();
+            let local = Direction::ToZone(self.zone.clone()).received(&local);
             let actions = receiver.receive(response, &local).map_err(|error| error.to_string())?;
             for action in actions {
                 match action {

@@ -47,7 +47,7 @@ pub(super) async fn run(
     synced_kinds: &mut BTreeSet<Kind>,
     channel: Channel,
 ) -> Result<std::convert::Infallible, Disconnect> {
-    let durable = zone.snapshots.borrow().upstream();
+    let durable = zone.snapshots.borrow().resume_position();
     let adopted = adoption.as_ref().map(|adoption| adoption.plan.position);
     let position = adopted.or_else(|| resume_position(*last, durable));
     let direction = Direction::ToZone(zone.zone.clone());
@@ -182,7 +182,7 @@ impl Zone<'_> {
     }
 
     fn record_position(&self, current: Option<Position>, last: &mut Option<StreamPosition>) {
-        let base = self.snapshots.borrow().upstream();
+        let base = self.snapshots.borrow().resume_position();
         *last = current.map(|current| StreamPosition { base, current });
     }
 

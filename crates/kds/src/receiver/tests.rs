@@ -3,7 +3,7 @@ use std::sync::Arc;
 use higuma_model::{Audience, ClusterId, Kind, Owner};
 
 use super::*;
-use crate::testing::{CLUSTER, History, copy, key, to_west, view, write};
+use crate::testing::{CLUSTER, History, copy, key, to_west, upgraded, view, write};
 use crate::{SendError, Sender, StreamState};
 
 /// A directly connected sender and receiver.
@@ -17,7 +17,7 @@ struct Link {
 
 impl Link {
     fn open(global: &History, local: Arc<Snapshot>) -> Self {
-        let position = local.upstream();
+        let position = local.resume_position();
         let sender = Sender::new(to_west(), global.latest(), position);
         let receiver = Receiver::new(to_west(), position, None);
         let mut link = Self { sender, receiver, local, fenced: None, batches: Vec::new() };
@@ -117,6 +117,27 @@ fn position_within_backlog_is_not_caught_up() {
 
     link.settle().unwrap();
     assert!(link.receiver.is_caught_up());
+}
+
+#[test]
+fn mark_publishes_interrupted_backlog() {
+    let mut global = global();
+    let mut link = Link::open(&global, Arc::new(upgraded(&synced(&global))));
+    link.settle().unwrap();
+    global.policy("b");
+    link.sender.update(global.latest()).unwrap();
+    link.settle().unwrap();
+
+    // The same batch is staged, as a part that nothing follows.
+    let complete = link.batches.pop().unwrap();
+    let first = upgraded(&synced(&self::global()));
+    let zone = write(&first, &Batch { is_partial: true, ..complete });
+    assert_eq!(copy(&to_west(), &zone), copy(&to_west(), &first));
+
+    let mut link = Link::open(&global, Arc::new(zone));
+    link.settle().unwrap();
+    assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &global.latest()));
+    assert_eq!(link.local.upstream(), Some(crate::batch::position_of(&global.latest())));
 }
 
 #[test]

@@ -114,6 +114,22 @@ impl Direction {
         }
     }
 
+    /// Returns the sending zone, or `None` if the global sends.
+    pub(crate) fn sender(&self) -> Option<&str> {
+        match self {
+            Self::ToZone(_) => None,
+            Self::ToGlobal(zone) => Some(zone),
+        }
+    }
+
+    /// Returns a receiver's state with everything that it has received, including staged changes.
+    /// The cost is proportional to their size.
+    pub(crate) fn received(&self, local: &Snapshot) -> Snapshot {
+        let mut state = local.clone();
+        state.publish_staged(self.sender(), |owner| self.may_write(owner), local.version());
+        state
+    }
+
     /// Returns the audience to which a received resource is forwarded.
     pub(super) fn audience(&self, kind: Kind, owner: &Owner) -> Audience {
         match self {

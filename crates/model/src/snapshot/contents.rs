@@ -6,10 +6,10 @@ use imbl::{OrdMap, Vector};
 
 use super::{
     ClusterId, Encryption, Epoch, KeyedRequest, Requests, Resources, Snapshot, Tombstone,
-    Tombstones, Upstream, Zones,
+    Tombstones, Upstream, Zones, staged,
 };
 use crate::resource::{Resource, Timestamp};
-use crate::transaction::{Outcome, RequestId};
+use crate::transaction::{Outcome, RequestId, SyncBatch};
 use crate::{ClusterVersion, Key};
 
 /// The persistent parts of a snapshot, without derived data such as version indexes and sizes.
@@ -29,6 +29,8 @@ pub struct Contents {
     pub cursors: Vec<(Arc<str>, Upstream)>,
     /// The replaced stores of each zone; see [`Snapshot::replaced`].
     pub replaced: Vec<(Arc<str>, Vec<ClusterId>)>,
+    /// See [`Snapshot::staged_batches`].
+    pub staged: Vec<SyncBatch>,
     pub results: Vec<(RequestId, Outcome)>,
     /// Applied requests by the digest of their idempotency key.
     pub keyed: Vec<(u128, KeyedRequest)>,
@@ -51,6 +53,7 @@ impl Contents {
             upstream: None,
             cursors: Vec::new(),
             replaced: Vec::new(),
+            staged: Vec::new(),
             results: Vec::new(),
             keyed: Vec::new(),
             results_horizon: Timestamp(i64::MIN),
@@ -78,6 +81,7 @@ impl Contents {
                 .replaced()
                 .map(|(zone, stores)| (zone.clone(), stores.iter().copied().collect()))
                 .collect(),
+            staged: snapshot.staged_batches(),
             results: snapshot.results().map(|(id, outcome)| (*id, outcome.clone())).collect(),
             keyed: snapshot
                 .keyed_requests()
@@ -111,6 +115,7 @@ impl From<Contents> for Snapshot {
             upstream,
             cursors,
             replaced,
+            staged,
             results,
             keyed,
             results_horizon,
@@ -130,6 +135,7 @@ impl From<Contents> for Snapshot {
             predecessors: Vector::from_iter(predecessors),
             upstream,
             zones: Zones { cursors: OrdMap::from_iter(cursors), replaced: replaced.collect() },
+            staged: staged::from_batches(staged),
             encryption,
         }
     }

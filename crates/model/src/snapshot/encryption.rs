@@ -26,6 +26,17 @@ pub struct ReencryptedSecret {
     pub encrypted: Ciphertext,
 }
 
+impl ReencryptedSecret {
+    /// Returns `before` with the new ciphertext, or `None` if it has changed since. In that case
+    /// its writer encrypted it.
+    fn apply_to(&self, before: &Resource) -> Option<Arc<Resource>> {
+        let secret = before.secret().filter(|_| before.modified_at == self.modified_at)?;
+        let encrypted = Some(self.encrypted.clone());
+        let spec = Spec::Secret(SecretBytes { bytes: secret.bytes.clone(), encrypted });
+        Some(Arc::new(Resource { spec, ..before.clone() }))
+    }
+}
+
 impl Resource {
     /// Returns the secret data, if the resource is a secret.
     pub fn secret(&self) -> Option<&SecretBytes> {
@@ -42,26 +53,27 @@ impl Snapshot {
         self.encryption
     }
 
-    /// Iterates over all Secrets and GlobalSecrets.
+    /// Iterates over all Secrets and GlobalSecrets, including staged ones.
     pub fn secrets(&self) -> impl Iterator<Item = &Arc<Resource>> {
-        self.of_kind(Kind::Secret).chain(self.of_kind(Kind::GlobalSecret))
+        let staged = self.staged_resources().filter(|resource| resource.secret().is_some());
+        self.of_kind(Kind::Secret).chain(self.of_kind(Kind::GlobalSecret)).chain(staged)
     }
 
     /// Activates `key` and stores the `reencrypted` ciphertexts. This advances the snapshot's
     /// version but not that of any resource.
     pub fn encrypt(&mut self, key: SecretsKeyId, reencrypted: &[ReencryptedSecret], version: u64) {
-        for ReencryptedSecret { key, modified_at, encrypted } in reencrypted {
-            let Some(before) = self.get(key) else { continue };
-            // Skip a secret that has changed since. Its writer encrypted it.
-            let Some(secret) = before.secret().filter(|_| before.modified_at == *modified_at)
-            else {
-                continue;
-            };
-            let secret =
-                SecretBytes { bytes: secret.bytes.clone(), encrypted: Some(encrypted.clone()) };
-            let after = Resource { spec: Spec::Secret(secret), ..Resource::clone(before) };
-            self.resources.put(self.cluster, Arc::new(after));
+        for secret in reencrypted {
+            if let Some(after) = self.get(&secret.key).and_then(|before| secret.apply_to(before)) {
+                self.resources.put(self.cluster, after);
+            }
+            // Only the global sends secrets.
+            if let Some(staged) = self.staged_from_global(&secret.key)
+                && let Some(after) = secret.apply_to(staged)
+            {
+                *staged = after;
+            }
         }
+
         let since = match self.encryption {
             Some(Encryption { key: before, since: Some(since) }) if before == key => Some(since),
             None if self.never_had_secrets() => Some(0),

@@ -21,7 +21,8 @@ pub(super) struct Zones {
 }
 
 impl Snapshot {
-    /// Returns a zone's sync position, which includes the ID of its store.
+    /// Returns a zone's sync position, which includes the ID of its store. It covers the changes
+    /// that the zone has staged.
     pub fn cursor(&self, zone: &str) -> Option<Upstream> {
         self.zones.cursors.get(zone).copied()
     }
@@ -77,6 +78,7 @@ impl Snapshot {
             stores.pop_front();
         }
         self.zones.replaced.insert(zone.clone(), stores);
+        self.discard_staged(zone);
         self.version = version;
     }
 
@@ -84,5 +86,6 @@ impl Snapshot {
     pub fn unbind_zone(&mut self, zone: &str) {
         self.zones.cursors.remove(zone);
         self.zones.replaced.remove(zone);
+        self.discard_staged(zone);
     }
 }

@@ -37,6 +37,7 @@ async fn zone_is_limited_to_half_of_quota() {
         upserts: vec![testing::dataplane(name).inbound(80).resource(Owner::zone(zone), version)],
         removed: vec![],
         rejected: vec![],
+        is_partial: false,
     };
     global.registry.quota = 3 * batch("east", "a", 1).upserts[0].size() as u64;
     for (zone, name) in [("east", "a"), ("west", "b")] {
@@ -46,4 +47,25 @@ async fn zone_is_limited_to_half_of_quota() {
     let error = global.registry.apply(batch("east", "c", 2)).await.unwrap_err();
     assert!(error.to_string().contains("--state-quota"), "{error}");
     global.registry.apply(batch("east", "a", 2)).await.expect("an update that does not grow");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn staged_changes_count_toward_quota() {
+    let mut global = Global::start().await;
+    let part = |name: &str, version: u64| Batch {
+        direction: Direction::ToGlobal("east".into()),
+        position: Upstream { cluster: ClusterId(7), epoch: 1, version },
+        from: None,
+        replaces: None,
+        upserts: vec![testing::dataplane(name).inbound(80).resource(Owner::zone("east"), version)],
+        removed: vec![],
+        rejected: vec![],
+        is_partial: true,
+    };
+    global.registry.quota = 3 * part("a", 1).upserts[0].size() as u64;
+    put(&global.store, Role::Global, "east", &Zone::default()).await;
+
+    global.registry.apply(part("a", 1)).await.unwrap();
+    let error = global.registry.apply(part("b", 2)).await.unwrap_err();
+    assert!(error.to_string().contains("--state-quota"), "{error}");
 }

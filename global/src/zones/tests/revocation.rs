@@ -1,5 +1,7 @@
 //! Revocation through the REST API and the reconciler.
 
+use std::collections::BTreeSet;
+
 use higuma_kds::Certificate;
 use higuma_model::{Audience, Draft, Spec, ca_private_key_key, ca_revocations_key, zone_ca_key};
 use higuma_serve::pki::{CertInfo, revocation_lists};

@@ -357,6 +357,51 @@ fn large_zone_policy(name: &str) -> Value {
     json!({"type": "MeshAccessLog", "mesh": "default", "name": name, "spec": {"to": [rule]}})
 }
 
+/// Returns the versions at which `node` stored the policies in the list at `path`.
+async fn stored_versions(lab: &Lab, node: &str, path: &str) -> Result<Vec<String>> {
+    let list: Value = serde_json::from_str(&lab.rest(node)?.get(path).await?.ok()?.body)?;
+
+    let mut versions = Vec::new();
+    for item in list["items"].as_array().context("no items")? {
+        let name = item["name"].as_str().context("no name")?;
+        let response = lab.rest(node)?.get(&format!("{path}/{name}")).await?.ok()?;
+        versions.push(response.headers.get("etag").context("no ETag")?.to_str()?.to_owned());
+    }
+    Ok(versions)
+}
+
+#[tokio::test]
+async fn backlog_takes_effect_at_once_in_both_directions() -> Result<()> {
+    const LOGS: &str = "/meshes/default/meshaccesslogs";
+    const TIMEOUTS: &str = "/meshes/default/meshtimeouts";
+    require!(Namespaces);
+    let topology = Topology::new().globals(1).zone("east", 1).manifests(&[&mesh("default")]);
+    let lab = Lab::namespaces(topology).await?;
+    eventually("the zone is in sync", || lab.cli("check").ok()).await?;
+
+    // More than one batch lies between the two policies of each side.
+    lab.partition("east", "global")?;
+    for (node, large_policies) in [("global", 70), ("east", 5)] {
+        write_policy(&lab, node, &format!("{node}-first")).await?;
+        for number in 0..large_policies {
+            let name = format!("{node}-{number}");
+            put(&lab, node, &format!("{LOGS}/{name}"), &large_zone_policy(&name)).await?;
+        }
+        write_policy(&lab, node, &format!("{node}-last")).await?;
+    }
+    lab.heal()?;
+    eventually("check passes", || lab.cli("check").ok()).await?;
+
+    // The lists are sorted by name.
+    let at_global = stored_versions(&lab, "global", TIMEOUTS).await?;
+    assert_eq!(at_global.len(), 4);
+    assert_eq!(at_global[0], at_global[1], "the global showed a part of the zone's backlog");
+    let at_zone = stored_versions(&lab, "east", TIMEOUTS).await?;
+    assert_eq!(at_zone.len(), 4);
+    assert_eq!(at_zone[2], at_zone[3], "the zone showed a part of the global's backlog");
+    lab.finish()
+}
+
 #[tokio::test]
 async fn backlog_of_zone_crosses_narrow_links_between_global_nodes() -> Result<()> {
     const POLICIES: &str = "/meshes/default/meshaccesslogs";
