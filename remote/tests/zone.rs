@@ -79,6 +79,7 @@ async fn seed(dir: &Path) {
         upserts,
         removed: vec![],
         is_partial: false,
+        adoption_part: None,
     };
     write(dir, vec![Operation::Receive(received)]).await;
 }

@@ -304,6 +304,10 @@ fn adopt(
         let reason = format!("cannot adopt resources owned by zone {zone}");
         return Err(ApplyRejection::Stale { detail: reason });
     }
+    if next.lacks_previous_part(&adopted.batch) {
+        let reason = "the adoption was interrupted by another one".to_owned();
+        return Err(ApplyRejection::Stale { detail: reason });
+    }
     apply_batch(next, version, receiver, &adopted.batch)
 }
 

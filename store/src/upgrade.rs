@@ -108,8 +108,8 @@ pub(crate) fn required_version(transaction: &Transaction, state: &Snapshot) -> C
 }
 
 fn required_for_batch(batch: &SyncBatch, state: &Snapshot) -> ClusterVersion {
-    let minimum =
-        if batch.is_partial { ClusterVersion::STAGED_SYNC } else { ClusterVersion::FIRST };
+    let is_staged = batch.is_partial || batch.adoption_part.is_some();
+    let minimum = if is_staged { ClusterVersion::STAGED_SYNC } else { ClusterVersion::FIRST };
     let required = batch.upserts.iter().map(|resource| match resource.is_zone_policy() {
         true => ClusterVersion::ZONE_POLICIES.max(required_for_key(&resource.key, state)),
         false => required_for_key(&resource.key, state),

@@ -7,10 +7,17 @@
 
 use std::sync::Arc;
 
-use higuma_model::{Key, Owner, Resource, Snapshot};
+use higuma_model::{ClusterVersion, Key, Owner, Resource, Snapshot};
 
 use crate::batch::{Batch, Position, Verdict};
 use crate::wire::Direction;
+
+/// Size at which an adoption starts another part. It is small enough for a slow link between the
+/// zone's replicas.
+const PART_BYTES: usize = 256 << 10;
+
+/// Upper estimate of what a change adds to a log entry besides its own size.
+const CHANGE_OVERHEAD_BYTES: usize = 128;
 
 /// A resource reference for display to operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,10 +62,9 @@ impl AdoptionPlan {
     /// then accepts the first global automatically. `retain_foreign` protects other zones'
     /// resources.
     pub(crate) fn new(batch: Batch, local: &Snapshot, retain_foreign: bool) -> Option<Self> {
-        let (position, replaces) = (batch.position, local.upstream()?);
         let mut plan = Self {
-            position,
-            replaces,
+            position: batch.position,
+            replaces: local.resume_position()?,
             added: Vec::new(),
             changed: Vec::new(),
             removed: Vec::new(),
@@ -109,17 +115,58 @@ impl AdoptionPlan {
         self.rejected.is_empty() && affected.all(|resource| resource.owner != Owner::Global)
     }
 
-    /// Returns the batch that applies the plan in one transaction.
-    pub(crate) fn batch(&self, zone: Arc<str>) -> Batch {
-        Batch {
-            direction: Direction::ToZone(zone),
+    /// Returns the batches that apply the plan. The last one makes all changes visible at once.
+    pub(crate) fn batches(&self, zone: &Arc<str>, cluster_version: ClusterVersion) -> Vec<Batch> {
+        let can_stage = cluster_version >= ClusterVersion::STAGED_SYNC;
+        let first = Batch {
+            direction: Direction::ToZone(zone.clone()),
             position: self.position,
             from: None,
             replaces: Some(self.replaces),
-            upserts: self.upserts.clone(),
-            removed: self.removed.iter().map(|resource| resource.key.clone()).collect(),
-            rejected: self.rejected.clone(),
+            upserts: Vec::new(),
+            removed: Vec::new(),
+            rejected: Vec::new(),
             is_partial: false,
+            adoption_part: can_stage.then_some(0),
+        };
+
+        let mut parts = Parts { full: Vec::new(), current: first, current_bytes: 0 };
+        for resource in &self.upserts {
+            parts.reserve(resource.size()).upserts.push(resource.clone());
         }
+        for ResourceRef { key, .. } in &self.removed {
+            parts.reserve(key.mesh().len() + key.name().len()).removed.push(key.clone());
+        }
+
+        let mut batches = parts.full;
+        batches.push(Batch { rejected: self.rejected.clone(), ..parts.current });
+        batches
+    }
+}
+
+/// The batches of an adoption while they are being filled.
+struct Parts {
+    full: Vec<Batch>,
+    current: Batch,
+    current_bytes: usize,
+}
+
+impl Parts {
+    /// Returns the part for a change of `size` bytes. There is only one if the zone cannot stage.
+    fn reserve(&mut self, size: usize) -> &mut Batch {
+        let size = size + CHANGE_OVERHEAD_BYTES;
+        if let Some(number) = self.current.adoption_part
+            && self.current_bytes > 0
+            && self.current_bytes + size > PART_BYTES
+        {
+            let upserts = std::mem::take(&mut self.current.upserts);
+            let removed = std::mem::take(&mut self.current.removed);
+            self.full.push(Batch { upserts, removed, is_partial: true, ..self.current.clone() });
+            self.current.adoption_part = Some(number + 1);
+            self.current_bytes = 0;
+        }
+
+        self.current_bytes += size;
+        &mut self.current
     }
 }

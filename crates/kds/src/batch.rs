@@ -52,6 +52,8 @@ pub struct Batch {
     pub rejected: Vec<Verdict>,
     /// Whether the store must hide the batch until the rest of its backlog has arrived.
     pub is_partial: bool,
+    /// See [`SyncBatch::adoption_part`].
+    pub adoption_part: Option<u32>,
 }
 
 impl Batch {
@@ -68,6 +70,7 @@ impl Batch {
             upserts: self.upserts,
             removed: self.removed,
             is_partial: self.is_partial,
+            adoption_part: self.adoption_part,
         };
         (batch, self.rejected)
     }

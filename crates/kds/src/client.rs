@@ -258,7 +258,10 @@ impl Session {
             Ok(_) => {
                 self.state.send_replace(ClientState::Fenced { reason: fence.to_string() });
             }
-            Err(reason) => tracing::warn!(%reason, "failed to preview adoption"),
+            Err(reason) => {
+                tracing::warn!(%reason, "failed to preview adoption");
+                self.state.send_replace(ClientState::Fenced { reason: fence.to_string() });
+            }
         }
         self.adoption.is_some()
     }

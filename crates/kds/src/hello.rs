@@ -19,6 +19,8 @@ const FEATURES: &str = "features";
 const ZONE_CAS: &str = "higuma-zone-cas";
 /// Feature flag: the zone limits the policies of other zones to their scope.
 const ZONE_POLICIES: &str = "higuma-zone-policies";
+/// Feature flag: the stream only lists resources for an adoption preview.
+const PREVIEW: &str = "higuma-preview";
 const COMMIT: &str = "higuma-commit";
 const RESUME: &str = "higuma-resume";
 /// The zone's revoked certificates: `BEFORE,SERIAL,SERIAL,...`.
@@ -48,6 +50,8 @@ pub struct Hello {
     pub supports_zone_cas: bool,
     /// Whether the zone may be sent the policies of other zones.
     pub supports_zone_policies: bool,
+    /// Whether the zone only lists the resources, without storing them.
+    pub is_preview: bool,
     /// The client certificate, if TLS required one.
     pub certificate: Option<Certificate>,
 }
@@ -124,6 +128,7 @@ impl Hello {
             version,
             supports_zone_cas: has_feature(metadata, ZONE_CAS),
             supports_zone_policies: has_feature(metadata, ZONE_POLICIES),
+            is_preview: has_feature(metadata, PREVIEW),
             certificate: text(metadata, CERTIFICATE).and_then(Certificate::parse),
         })
     }
@@ -144,6 +149,10 @@ impl Hello {
             metadata.insert(STORE, ascii(&store.to_string()));
         }
         write_position(position, metadata);
+    }
+
+    pub(crate) fn write_preview(metadata: &mut MetadataMap) {
+        metadata.append(FEATURES, ascii(PREVIEW));
     }
 
     pub(crate) fn write_synced_kinds(kinds: &BTreeSet<Kind>, metadata: &mut MetadataMap) {

@@ -285,6 +285,7 @@ impl Receiver {
             removed,
             rejected,
             is_partial: self.is_incomplete && can_stage,
+            adoption_part: None,
         })
     }
 

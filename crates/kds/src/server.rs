@@ -153,6 +153,14 @@ struct StreamGuard {
 
 impl StreamGuard {
     fn emit(&self, kind: StreamEvent) {
+        // A preview says nothing about the zone's sync, and must not show a fenced zone as online.
+        if self.hello.is_preview && self.flow == Flow::ToZone {
+            if matches!(kind, StreamEvent::Opened(_)) {
+                tracing::info!(zone = %self.hello.zone, "listing resources for an adoption preview");
+            }
+            return;
+        }
+
         let zone = self.hello.zone.clone();
         self.zones.observe(ZoneEvent { zone, flow: self.flow, stream: self.stream, kind });
     }

@@ -192,6 +192,7 @@ pub(crate) fn write(local: &Snapshot, batch: &Batch) -> Snapshot {
         Direction::ToZone(_) => local.resume_position(),
         Direction::ToGlobal(zone) => local.cursor(zone),
     };
+    assert!(!local.lacks_previous_part(&batch.clone().into_received().0));
     let current = persisted.map_or(0, |position| position.version);
     if let Some(replaces) = batch.replaces {
         assert_eq!(persisted, Some(replaces), "batch replaces the wrong position");

@@ -163,6 +163,9 @@ pub struct SyncBatch {
     /// Whether more of the same backlog follows. Such a batch is [staged](crate::Snapshot::stage),
     /// and becomes visible with the next one that is not partial.
     pub is_partial: bool,
+    /// The number of this part of an adoption, from 0. Such parts are staged apart from the
+    /// backlog, which the last one discards, and a sync never resumes from them.
+    pub adoption_part: Option<u32>,
 }
 
 /// The zone store to replace.

@@ -47,14 +47,14 @@ pub(crate) async fn promote(
 ) -> Result<ApiResponse, ApiError> {
     let id = parse_node_id(params.name())?;
     let PromoteRequest { replaces } = parse(&parts, body).await?;
-    api.store.promote(id, replaces).await?;
-    Ok(respond(&api, json!({"id": id, "replaced": replaces})))
+    let voters = api.store.promote(id, replaces).await?;
+    Ok(respond(&api, json!({"id": id, "replaced": replaces, "voters": voters})))
 }
 
 pub(crate) async fn remove(Call { api, params, .. }: Call) -> Result<ApiResponse, ApiError> {
     let id = parse_node_id(params.name())?;
-    api.store.remove(id).await?;
-    Ok(respond(&api, json!({"id": id})))
+    let voters = api.store.remove(id).await?;
+    Ok(respond(&api, json!({"id": id, "voters": voters})))
 }
 
 fn parse_node_id(id: &str) -> Result<u64, ApiError> {

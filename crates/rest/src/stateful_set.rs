@@ -91,7 +91,9 @@ async fn replace_next(store: &Store) -> Result<(), AdminError> {
         let added = added.filter(|new| new.state.is_ok());
         match (added, store.successor_of(old.id).await) {
             // A replacement that lost its own data.
-            (Some(_), _) | (_, Some(_)) if !old.is_voter => store.remove(old.id).await?,
+            (Some(_), _) | (_, Some(_)) if !old.is_voter => {
+                store.remove(old.id).await?;
+            }
             (Some(new), _) => {
                 store.promote(new.id, Some(old.id)).await?;
                 tracing::info!(

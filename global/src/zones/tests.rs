@@ -201,6 +201,7 @@ impl TestZone {
                 removed: vec![],
                 rejected: vec![],
                 is_partial: false,
+                adoption_part: None,
             };
             TestInbox(store.clone()).apply(batch).await.unwrap();
         }
@@ -391,6 +392,7 @@ async fn ignores_replay_and_rejects_other_store() {
             removed: vec![],
             rejected: vec![],
             is_partial: false,
+            adoption_part: None,
         }
     };
     global.registry.apply(batch(9, None, 5)).await.unwrap();
@@ -462,6 +464,7 @@ fn new_zone_hello(zone: &str) -> Hello {
         version: String::new(),
         supports_zone_cas: true,
         supports_zone_policies: true,
+        is_preview: false,
         certificate: None,
     }
 }

@@ -62,6 +62,7 @@ mod tests {
     fn rejected_resource_blocks_delivery_until_removed() {
         let mut batch = Batch {
             is_partial: false,
+            adoption_part: None,
             direction: Direction::ToZone("east".into()),
             position: Position { cluster: ClusterId(1), epoch: 1, version: 9 },
             from: None,

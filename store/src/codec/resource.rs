@@ -20,6 +20,7 @@ impl From<&SyncBatch> for proto::SyncBatch {
             upserts: received.upserts.iter().map(Into::into).collect(),
             removed: received.removed.iter().map(Into::into).collect(),
             partial: received.is_partial,
+            adoption_part: received.adoption_part,
         }
     }
 }
@@ -35,6 +36,7 @@ impl TryFrom<proto::SyncBatch> for SyncBatch {
             upserts: decode_all(wire.upserts)?,
             removed: decode_all(wire.removed)?,
             is_partial: wire.partial,
+            adoption_part: wire.adoption_part,
         })
     }
 }

@@ -91,6 +91,7 @@ fn affects_history(state: &Snapshot, transaction: &Transaction) -> bool {
     let key = |key: &Key| has_history(key.kind());
     let received = |received: &higuma_model::SyncBatch| {
         state.has_staged(received.zone.as_deref())
+            || received.adoption_part.is_some()
             || received.upserts.iter().any(|r| key(&r.key))
             || received.removed.iter().any(key)
     };

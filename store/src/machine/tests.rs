@@ -67,6 +67,7 @@ fn received(version: u64, upserts: Vec<Resource>, removed: Vec<Key>) -> SyncBatc
         upserts,
         removed,
         is_partial: false,
+        adoption_part: None,
     }
 }
 
@@ -363,6 +364,7 @@ fn adoption_replaces_only_expected_position() {
         upserts,
         removed,
         is_partial: false,
+        adoption_part: None,
     };
     let policy = |name: &str, version| Resource {
         key: Key::new(Kind::TrafficPermission, "default", name),
@@ -410,6 +412,82 @@ fn adoption_replaces_only_expected_position() {
         matches!(retry, Outcome::Rejected(ApplyRejection::Stale { .. })),
         "only once: {retry:?}"
     );
+}
+
+/// A zone that synced the policy `visible`, and has the policy `staged` in an incomplete backlog.
+struct AdoptingZone {
+    machine: Machine,
+    index: u64,
+}
+
+impl AdoptingZone {
+    const BACKLOG: Upstream = Upstream { cluster: ClusterId(9), epoch: 1, version: 60 };
+    const ADOPTED: Upstream = Upstream { cluster: ClusterId(8), epoch: 1, version: 3 };
+
+    fn new() -> Self {
+        let mut zone = Self { machine: machine(), index: 0 };
+        let synced = Upstream { version: 50, ..Self::BACKLOG };
+        zone.apply(Operation::Receive(Self::batch(synced, "visible")));
+        let part = SyncBatch { is_partial: true, ..Self::batch(Self::BACKLOG, "staged") };
+        zone.apply(Operation::Receive(part));
+        zone
+    }
+
+    fn batch(position: Upstream, name: &str) -> SyncBatch {
+        let upserts = vec![resource(name, Owner::Global, 1)];
+        SyncBatch { zone: None, position, ..received(0, upserts, Vec::new()) }
+    }
+
+    /// Returns a part of an adoption that has the parts 0 to 2.
+    fn part(number: u32, name: &str) -> Operation {
+        let batch = SyncBatch {
+            is_partial: number < 2,
+            adoption_part: Some(number),
+            ..Self::batch(Self::ADOPTED, name)
+        };
+        Operation::Adopt(Adoption { replaces: Self::BACKLOG, batch })
+    }
+
+    fn apply(&mut self, operation: Operation) -> Outcome {
+        self.index += 1;
+        let transaction =
+            Transaction { writer: Owner::zone("east"), ..transaction(self.index, vec![operation]) };
+        let decoded = codec::decode(&codec::encode(&transaction).unwrap()).unwrap();
+        self.machine.apply(self.index, &decoded)
+    }
+
+    fn names(&self) -> Vec<&str> {
+        self.machine.snapshot().iter().map(|resource| resource.key.name()).collect()
+    }
+}
+
+#[test]
+fn adoption_in_parts_takes_effect_at_once_and_discards_backlog() {
+    let mut zone = AdoptingZone::new();
+    zone.apply(AdoptingZone::part(0, "abandoned"));
+    zone.apply(AdoptingZone::part(0, "a"));
+    let skipped = zone.apply(AdoptingZone::part(2, "c"));
+    assert!(matches!(skipped, Outcome::Rejected(ApplyRejection::Stale { .. })), "{skipped:?}");
+
+    zone.apply(AdoptingZone::part(1, "b"));
+    assert_eq!(zone.names(), ["visible"]);
+    assert_eq!(zone.machine.snapshot().resume_position(), Some(AdoptingZone::BACKLOG));
+
+    zone.apply(AdoptingZone::part(2, "c"));
+    assert_eq!(zone.names(), ["a", "b", "c", "visible"]);
+    assert_eq!(zone.machine.snapshot().upstream(), Some(AdoptingZone::ADOPTED));
+    assert_eq!(zone.machine.snapshot().staged_batches(), []);
+}
+
+#[test]
+fn interrupted_adoption_is_discarded_when_sync_resumes() {
+    let mut zone = AdoptingZone::new();
+    zone.apply(AdoptingZone::part(0, "a"));
+
+    let position = Upstream { version: 70, ..AdoptingZone::BACKLOG };
+    zone.apply(Operation::Receive(AdoptingZone::batch(position, "last")));
+    assert_eq!(zone.names(), ["last", "staged", "visible"]);
+    assert_eq!(zone.machine.snapshot().staged_batches(), []);
 }
 
 fn replace_store(store: u128) -> Operation {

@@ -1,6 +1,8 @@
 //! Admin operations on the leader. This module handles dispatch and leadership transfer; `reconfig`
 //! handles membership changes.
 
+use std::collections::BTreeSet;
+
 use openraft::async_runtime::watch::WatchReceiver as _;
 
 use super::node::{ProposalResult, RaftNode};
@@ -13,6 +15,11 @@ use crate::{codec, proto};
 pub(crate) enum AdminOutcome {
     /// The operation succeeded. Contains the new leader or the affected node.
     Done(NodeId),
+    /// A promotion or removal of `node` succeeded, and left these `voters`.
+    Reconfigured {
+        node: NodeId,
+        voters: BTreeSet<NodeId>,
+    },
     /// This node is not the leader. Nothing was changed.
     NotLeader(Option<NodeId>),
     /// The operation was rejected. Nothing was changed.
@@ -178,7 +185,9 @@ impl AdminOutcome {
     /// Describes the outcome for an error message.
     pub(super) fn into_message(self) -> String {
         match self {
-            Self::Done(node) => format!("completed by node {node}"),
+            Self::Done(node) | Self::Reconfigured { node, .. } => {
+                format!("completed by node {node}")
+            }
             Self::NotLeader(_) => "this node is no longer the leader".to_owned(),
             Self::Rejected(reason) | Self::Unavailable(reason) | Self::Unknown(reason) => reason,
         }
@@ -188,13 +197,18 @@ impl AdminOutcome {
 impl From<AdminOutcome> for proto::AdministerReply {
     fn from(outcome: AdminOutcome) -> Self {
         use proto::administer_reply::Result as Wire;
+        let mut new_voters = Vec::new();
         let result = match outcome {
             AdminOutcome::Done(node) => Wire::Done(node),
+            AdminOutcome::Reconfigured { node, voters } => {
+                new_voters.extend(voters);
+                Wire::Done(node)
+            }
             AdminOutcome::NotLeader(leader) => Wire::Leader(leader.unwrap_or_default()),
             AdminOutcome::Rejected(reason) => Wire::Rejected(reason),
             AdminOutcome::Unavailable(reason) => Wire::Unavailable(reason),
             AdminOutcome::Unknown(reason) => Wire::Unknown(reason),
         };
-        Self { result: Some(result) }
+        Self { result: Some(result), voters: new_voters }
     }
 }

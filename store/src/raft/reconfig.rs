@@ -182,7 +182,7 @@ impl RaftNode {
         }
         self.check_replacement(membership, id, replaces)?;
         if voters.contains(&id) {
-            return Ok(AdminOutcome::Done(id));
+            return Ok(AdminOutcome::Reconfigured { node: id, voters });
         }
         if outgoing == Some(self.node()) {
             return Err(self.transfer(None).await.into_redirect());
@@ -227,7 +227,7 @@ impl RaftNode {
         changes.extend(outgoing.map(|outgoing| removal(outgoing, &voters)));
         self.change_membership(Change::Batch(changes), &checked).await?;
         tracing::info!(id, replaces, "learner promoted");
-        Ok(AdminOutcome::Done(id))
+        Ok(AdminOutcome::Reconfigured { node: id, voters: new_voters })
     }
 
     /// Checks that a learner and each of `voters` can connect to each other. Otherwise, its vote
@@ -280,10 +280,26 @@ impl RaftNode {
             )));
         }
 
-        // A node that has been removed is accepted, so that a replacement can be repeated.
-        if replaces != 0 && !replaces_member && !self.applied.borrow().removed.contains(replaces) {
+        if membership.voter_ids().eq([replaces]) {
+            return Err(AdminOutcome::Rejected(format!(
+                "node {replaces} is the only voter: add node {id} with `higuma cluster add`, and \
+                 then run `higuma cluster remove {replaces}`"
+            )));
+        }
+        if replaces == 0 || replaces_member {
+            return Ok(());
+        }
+
+        if !self.applied.borrow().removed.contains(replaces) {
             let member_ids = membership.nodes().map(|(id, _)| id);
             return Err(AdminOutcome::Rejected(not_a_member(replaces, member_ids)));
+        }
+        // A replacement that has completed can be repeated.
+        if !is_voter {
+            return Err(AdminOutcome::Rejected(format!(
+                "node {replaces} has already been removed or replaced: to add node {id} as another \
+                 voter, use `higuma cluster add`"
+            )));
         }
         Ok(())
     }
@@ -321,7 +337,7 @@ impl RaftNode {
         }
         self.change_membership(removal(id, &voters), &checked).await?;
         tracing::info!(id, "member removed");
-        Ok(AdminOutcome::Done(id))
+        Ok(AdminOutcome::Reconfigured { node: id, voters: new_voters })
     }
 
     /// Waits for other changes to finish.

@@ -285,6 +285,7 @@ fn staged_secret_is_reencrypted_and_decrypted() {
         upserts: global.snapshot().iter().map(|resource| (**resource).clone()).collect(),
         removed: Vec::new(),
         is_partial: true,
+        adoption_part: None,
     };
     let mut zone = Snapshot::new(ClusterId(8));
     zone.stage(&part, 5);

@@ -52,8 +52,10 @@ fn staged_changes_round_trip() {
         upserts: vec![resources[0].clone()],
         removed: vec![resources[1].key.clone()],
         is_partial: true,
+        adoption_part: None,
     };
-    snapshot.stage(&part, 42);
+    snapshot.stage(&part, 41);
+    snapshot.stage(&SyncBatch { adoption_part: Some(0), ..part.clone() }, 42);
     let zone = Some("east".into());
     snapshot.stage(&SyncBatch { zone, upserts: Vec::new(), removed: Vec::new(), ..part }, 43);
     state.machine = Machine::from_snapshot(snapshot, 0, 4);

@@ -1,5 +1,7 @@
 //! Admin operations, which any member forwards to the leader.
 
+use std::collections::BTreeSet;
+
 use tokio::time::Instant;
 
 use super::{AdminError, Store};
@@ -9,13 +11,22 @@ use crate::proto::administer_request::{Learner, Operation, Promotion};
 use crate::raft::admin::AdminOutcome;
 use crate::raft::forwarding::is_connect_error;
 
+/// The result of an operation that succeeded.
+struct Completed {
+    /// The new leader or the affected node.
+    node: NodeId,
+    /// The voters after a promotion or removal.
+    voters: Option<BTreeSet<NodeId>>,
+}
+
 impl Store {
     /// Transfers leadership to `to`, or to the most up-to-date voter, and returns the new leader.
     ///
     /// # Errors
     /// Fails if the node cannot become leader or the outcome is unknown.
     pub async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, AdminError> {
-        self.administer(Operation::TransferLeader(to.unwrap_or_default())).await
+        let completed = self.administer(Operation::TransferLeader(to.unwrap_or_default())).await?;
+        Ok(completed.node)
     }
 
     /// Adds the node waiting at `address` as a non-voting learner. It may reuse the address of the
@@ -34,13 +45,19 @@ impl Store {
     }
 
     /// Promotes a learner that has caught up to voter, and removes `replaces` in the same
-    /// membership change.
+    /// membership change. Returns the voters after the change, unless the leader runs an older
+    /// release.
     ///
     /// # Errors
     /// Fails if the learner has not caught up or the cluster would lose quorum.
-    pub async fn promote(&self, id: NodeId, replaces: Option<NodeId>) -> Result<(), AdminError> {
+    pub async fn promote(
+        &self,
+        id: NodeId,
+        replaces: Option<NodeId>,
+    ) -> Result<Option<BTreeSet<NodeId>>, AdminError> {
         let replaces = replaces.unwrap_or_default();
-        self.administer(Operation::Promote(Promotion { id, replaces })).await.map(drop)
+        let completed = self.administer(Operation::Promote(Promotion { id, replaces })).await?;
+        Ok(completed.voters)
     }
 
     /// Returns the ID of the node that waits to be added at the address of `member`, if there is one.
@@ -57,11 +74,13 @@ impl Store {
     }
 
     /// Permanently removes a member; its ID is never reused. A leader transfers leadership first.
+    /// Returns the remaining voters, unless the leader runs an older release.
     ///
     /// # Errors
     /// Fails if the node is not a member or the cluster would lose quorum.
-    pub async fn remove(&self, id: NodeId) -> Result<(), AdminError> {
-        self.administer(Operation::Remove(id)).await.map(drop)
+    pub async fn remove(&self, id: NodeId) -> Result<Option<BTreeSet<NodeId>>, AdminError> {
+        let completed = self.administer(Operation::Remove(id)).await?;
+        Ok(completed.voters)
     }
 
     /// Transfers leadership, if this node has it, in preparation for shutdown. The node keeps
@@ -69,7 +88,7 @@ impl Store {
     pub async fn step_down(&self) {
         match self.raft_node().transfer(None).await {
             AdminOutcome::Done(leader) => tracing::info!(leader, "leadership transferred"),
-            AdminOutcome::NotLeader(_) => {}
+            AdminOutcome::NotLeader(_) | AdminOutcome::Reconfigured { .. } => {}
             AdminOutcome::Rejected(reason)
             | AdminOutcome::Unavailable(reason)
             | AdminOutcome::Unknown(reason) => {
@@ -78,12 +97,15 @@ impl Store {
         }
     }
 
-    async fn administer(&self, operation: Operation) -> Result<NodeId, AdminError> {
+    async fn administer(&self, operation: Operation) -> Result<Completed, AdminError> {
         let started = Instant::now();
         let mut timeout = self.timers().leader_timeout();
         loop {
             let error = match self.administer_once(operation.clone()).await {
-                AdminOutcome::Done(node) => return Ok(node),
+                AdminOutcome::Done(node) => return Ok(Completed { node, voters: None }),
+                AdminOutcome::Reconfigured { node, voters } => {
+                    return Ok(Completed { node, voters: Some(voters) });
+                }
                 AdminOutcome::Rejected(reason) => return Err(AdminError::Rejected(reason)),
                 AdminOutcome::Unknown(reason) => return Err(AdminError::Unknown(reason)),
                 AdminOutcome::Unavailable(reason) => AdminError::Unavailable(reason),
@@ -120,7 +142,7 @@ impl Store {
         // The leader first checks the members, and then commits the change.
         let timeout = self.timers().request_timeout() * 2;
         let reply = match tokio::time::timeout(timeout, request).await {
-            Ok(Ok(reply)) => reply.into_inner().result,
+            Ok(Ok(reply)) => reply.into_inner(),
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
                 let reason = "is the leader and does not support this operation: upgrade it first";
                 return AdminOutcome::Rejected(format!("node {leader} {reason}"));
@@ -131,8 +153,11 @@ impl Store {
             Ok(Err(status)) => return AdminOutcome::Unknown(status.message().to_owned()),
             Err(_) => return AdminOutcome::Unknown(format!("node {leader} did not respond")),
         };
-        match reply {
-            Some(Wire::Done(node)) => AdminOutcome::Done(node),
+        match reply.result {
+            Some(Wire::Done(node)) if reply.voters.is_empty() => AdminOutcome::Done(node),
+            Some(Wire::Done(node)) => {
+                AdminOutcome::Reconfigured { node, voters: BTreeSet::from_iter(reply.voters) }
+            }
             Some(Wire::Leader(leader)) => {
                 AdminOutcome::NotLeader(Some(leader).filter(|leader| *leader != 0))
             }

@@ -102,6 +102,7 @@ fn received(zone: Option<&str>) -> SyncBatch {
         upserts: vec![upsert],
         removed: vec![Key::new(Kind::Dataplane, "default", "web-2")],
         is_partial: false,
+        adoption_part: None,
     }
 }
 
@@ -222,7 +223,7 @@ fn store() -> Vec<(&'static str, Vec<u8>)> {
     let key = Key::mesh_resource("default");
     let rejected = |rejection| outcome(Outcome::Rejected(rejection));
     let admin = |admin| proto::AdministerRequest { operation: Some(admin) };
-    let admin_reply = |result| proto::AdministerReply { result: Some(result) };
+    let admin_reply = |result| proto::AdministerReply { result: Some(result), voters: Vec::new() };
     let address = "10.0.0.4:5684".to_owned();
     let index = proto::read_index_reply::Result::Index(43);
     vec![

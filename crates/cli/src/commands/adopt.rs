@@ -17,10 +17,7 @@ pub(crate) async fn adopt(args: &AdoptArgs) -> Result<(), Failure> {
     if args.output == Format::Table {
         print(format_diff(&preview))?;
     }
-    let fenced = preview["state"] == "Fenced";
-    let differs = fenced
-        || total(&preview, "added") + total(&preview, "changed") > 0
-        || total(&preview, "removed") > 0;
+    let differs = needs_adoption(&preview);
     let should_adopt = differs && !args.dry_run && (args.yes || confirm_adopt(args)?);
     let mut result = preview.clone();
     if should_adopt {
@@ -31,12 +28,19 @@ pub(crate) async fn adopt(args: &AdoptArgs) -> Result<(), Failure> {
         Format::Table if should_adopt => {
             print(format!("zone {} adopted {}", args.name, format_position(&preview["offered"])))
         }
-        Format::Table if !differs => {
+        Format::Table if !differs && total(&preview, "refused") == 0 => {
             print(format!("zone {} is already in sync with this global control plane", args.name))
         }
         Format::Table => print("nothing was changed"),
         format => print(output::value(&result, format)?),
     }
+}
+
+/// Returns whether adoption would change a resource, or the position of a zone that is not syncing.
+fn needs_adoption(preview: &Value) -> bool {
+    let is_syncing = preview["state"] == "Syncing" || preview["state"] == "Synced";
+    let has_changes = ["added", "changed", "removed"].iter().any(|list| total(preview, list) > 0);
+    has_changes || !is_syncing
 }
 
 /// Checks that the server belongs to the named zone. Another zone's diff would be misleading.
@@ -141,6 +145,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn zone_without_changes_is_in_sync_only_while_it_syncs() {
+        assert!(!needs_adoption(&json!({"state": "Synced"})));
+        assert!(needs_adoption(&json!({"state": "Fenced"})));
+        assert!(needs_adoption(&json!({"state": "Connecting"})));
+    }
 
     #[test]
     fn diff_lists_changed_removed_and_kept_resources() {

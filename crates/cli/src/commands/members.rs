@@ -38,12 +38,8 @@ pub(super) async fn add(args: &AddArgs) -> Result<(), Failure> {
     let client = Session::open(&args.connection)?.client;
     let before = voters(&fetch_status(&client).await?);
     let node = NewNode { id: args.id, address: &args.address, replaces: None };
-    node.join(&client, args.timeout).await?;
-    print(format!(
-        "node {} is now a voter: {}",
-        args.id,
-        describe_quorum(voters(&fetch_status(&client).await?).len())
-    ))?;
+    let change = node.join(&client, args.timeout).await?;
+    print(with_quorum(&format!("node {} is now a voter", args.id), &change))?;
     if let [only] = before[..] {
         note(format!(
             "next: start node {only} with --join instead of --members from now on. With a \
@@ -65,10 +61,8 @@ pub(super) async fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
         )));
     }
     let node = NewNode { id: with, address: &args.address, replaces: Some(old) };
-    node.join(&client, args.timeout).await?;
-    let quorum =
-        describe_quorum(remaining_voters(&before, old).filter(|id| *id != with).count() + 1);
-    print(format!("node {with} replaced node {old} as a voter: {quorum}"))?;
+    let change = node.join(&client, args.timeout).await?;
+    print(with_quorum(&format!("node {with} replaced node {old} as a voter"), &change))?;
     print_removal_hint(old);
     print_addition_hint(with);
     Ok(())
@@ -76,21 +70,22 @@ pub(super) async fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
 
 pub(super) async fn remove(args: &RemoveArgs) -> Result<(), Failure> {
     let client = Session::open(&args.connection)?.client;
-    let before = fetch_status(&client).await?;
     let mut request = Request::get(&["_cluster", "members", &args.id.to_string()]);
     request.method = Method::DELETE;
-    match send_change(&client, &request).await {
-        Ok(_) => {}
-        // An earlier attempt already removed the node.
-        Err(CallError::Rejected(rejection))
-            if rejection.retried && member(&fetch_status(&client).await?, args.id).is_none() => {}
+
+    let change = match send_change(&client, &request).await {
+        Ok(response) => response.body,
+        // An earlier attempt may have removed the node.
+        Err(CallError::Rejected(rejection)) if rejection.retried => {
+            let cluster = fetch_status(&client).await?;
+            if member(&cluster, args.id).is_some() {
+                return Err(CallError::Rejected(rejection).into());
+            }
+            json!({"voters": voters(&cluster)})
+        }
         Err(error) => return Err(error.into()),
-    }
-    print(format!(
-        "node {} removed: {}",
-        args.id,
-        describe_quorum(remaining_voters(&before, args.id).count())
-    ))?;
+    };
+    print(with_quorum(&format!("node {} removed", args.id), &change))?;
     print_removal_hint(args.id);
     Ok(())
 }
@@ -103,22 +98,24 @@ struct NewNode<'a> {
 }
 
 impl NewNode<'_> {
-    async fn join(&self, client: &Client, timeout: Duration) -> Result<(), Failure> {
+    /// Makes the node a voter, and returns the response to its promotion.
+    async fn join(&self, client: &Client, timeout: Duration) -> Result<Value, Failure> {
         let has_joined = self.has_joined(&fetch_status(client).await?);
 
         // This validates the arguments even if nothing is left to do.
         let body = json!({"id": self.id, "address": self.address, "replaces": self.replaces});
         send_change(client, &Request::post(&["_cluster", "members"], body)).await?;
-        if has_joined {
-            return Ok(());
+        if !has_joined {
+            print(format!("node {} at {} added as a learner", self.id, self.address))?;
+            self.catch_up(client, timeout).await?;
         }
-        print(format!("node {} at {} added as a learner", self.id, self.address))?;
-        self.catch_up(client, timeout).await?;
+
         let body = json!({"replaces": self.replaces});
         let id = self.id.to_string();
         let request = Request::post(&["_cluster", "members", &id, "vote"], body);
-        let Err(error) = send_change(client, &request).await else {
-            return Ok(());
+        let error = match send_change(client, &request).await {
+            Ok(response) => return Ok(response.body),
+            Err(error) => error,
         };
 
         // Another operator may have promoted or removed the node.
@@ -126,7 +123,7 @@ impl NewNode<'_> {
         if let Ok(cluster) = fetch_status(client).await
             && member(&cluster, self.id).is_some_and(|node| node["votes"] == false)
         {
-            failure.message = format!("{}\n{}", failure.message, self.resume_hint());
+            failure.message = format!("{}\n{}", failure.message, self.resume_hint(&cluster));
         }
         Err(failure)
     }
@@ -175,7 +172,7 @@ impl NewNode<'_> {
                 let reason = format!("node did not catch up within {timeout:.0?}: {progress}");
                 return Err(Failure::new(
                     Exit::Unavailable,
-                    format!("{reason}\n{}", self.resume_hint()),
+                    format!("{reason}\n{}", self.resume_hint(&cluster)),
                 ));
             }
             if last_report
@@ -189,7 +186,13 @@ impl NewNode<'_> {
     }
 
     /// Returns instructions for resuming or canceling an incomplete join.
-    fn resume_hint(&self) -> String {
+    fn resume_hint(&self, cluster: &Value) -> String {
+        if self.replaces.is_some_and(|old| member(cluster, old).is_none()) {
+            let id = self.id;
+            return format!(
+                "Node {id} remains a learner. Run `higuma cluster remove {id}` to cancel."
+            );
+        }
         format!(
             "Node {} remains a learner. Run the command again to resume, or `higuma cluster \
              remove {}` to cancel.",
@@ -215,10 +218,13 @@ fn voters(cluster: &Value) -> Vec<u64> {
     voters.filter_map(|member| member["id"].as_u64()).collect()
 }
 
-/// Returns the voters that remain after a removal. Uses the earlier status, because a new request
-/// could reach the removed node, which does not learn of the change.
-fn remaining_voters(before: &Value, removed: u64) -> impl Iterator<Item = u64> {
-    voters(before).into_iter().filter(move |id| *id != removed)
+/// Appends the quorum after a change to `message`. It comes from the leader's response, because
+/// a member's status may be stale or include other changes.
+fn with_quorum(message: &str, change: &Value) -> String {
+    match change["voters"].as_array() {
+        Some(voters) => format!("{message}: {}", describe_quorum(voters.len())),
+        None => message.to_owned(),
+    }
 }
 
 /// Describes the quorum size and fault tolerance of a cluster.
@@ -262,11 +268,9 @@ mod tests {
 
     #[test]
     fn describes_quorum() {
-        let members = [(1, true), (2, true), (3, true), (9, false)];
-        let members = members.map(|(id, is_voter)| json!({"id": id, "votes": is_voter}));
-        let cluster = json!({"members": members});
-        assert_eq!(remaining_voters(&cluster, 1).collect::<Vec<_>>(), [2, 3]);
-        assert_eq!(remaining_voters(&cluster, 9).count(), 3);
+        let change = json!({"voters": [2, 3, 4]});
+        assert_eq!(with_quorum("done", &change), "done: 3 voters, quorum is 2");
+        assert_eq!(with_quorum("done", &json!({})), "done");
         assert_eq!(describe_quorum(1), "1 voter, no fault tolerance");
         assert_eq!(describe_quorum(3), "3 voters, quorum is 2");
         assert_eq!(

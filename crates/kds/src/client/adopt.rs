@@ -2,7 +2,7 @@
 //!
 //! A preview fetches the full list on a separate stream. Adoption uses the zone's main connection:
 //! the zone resumes from the plan's position. If the global confirms that this position is in its
-//! history, the zone writes the plan in one transaction and continues the stream from there.
+//! history, the zone applies the whole plan at once and continues the stream from there.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +23,8 @@ use crate::{Action, Receiver};
 /// Time allowed to connect for a preview, and again to open its stream.
 const PREVIEW_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum duration of a preview from one node.
-const PREVIEW_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum wait for each message of a preview. A long list on a slow link takes longer in total.
+const PREVIEW_MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum duration of an adoption, covering one attempt per node and the local write.
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -137,7 +137,7 @@ impl Adoption {
         let mut inner = self.inner.lock().await;
         inner.previewed = None;
         // Absence means deletion only if the zone already trusts this global.
-        let retain_foreign = matches!(self.state(), ClientState::Fenced { .. });
+        let retain_foreign = !matches!(self.state(), ClientState::Synced { .. });
         let plan = Arc::new(self.previewer.preview(&mut inner.dialer, retain_foreign).await?);
         inner.previewed = Some(plan.clone());
         Ok(plan)
@@ -184,17 +184,10 @@ impl Previewer {
         let mut errors = Vec::new();
         for _ in 0..dialer.len() {
             let address = dialer.next();
-            let error = match tokio::time::timeout(
-                PREVIEW_TIMEOUT,
-                self.preview_node(dialer, retain_foreign),
-            )
-            .await
-            {
-                Ok(Ok(plan)) => return Ok(plan),
-                Ok(Err(error)) => error,
-                Err(_) => format!("listing timed out after {} s", PREVIEW_TIMEOUT.as_secs()),
-            };
-            errors.push(format!("{address}: {error}"));
+            match self.preview_node(dialer, retain_foreign).await {
+                Ok(plan) => return Ok(plan),
+                Err(error) => errors.push(format!("{address}: {error}")),
+            }
         }
         Err(PreviewError::Unreachable(errors))
     }
@@ -204,8 +197,9 @@ impl Previewer {
         dialer: &Dialer,
         retain_foreign: bool,
     ) -> Result<AdoptionPlan, String> {
-        let channel =
-            with_open_timeout(dialer.connect()).await?.map_err(|error| error.to_string())?;
+        let channel = with_timeout(PREVIEW_OPEN_TIMEOUT, dialer.connect())
+            .await?
+            .map_err(|error| error.to_string())?;
         let mut receiver = Receiver::for_preview(Direction::ToZone(self.zone.clone()), self.pinned);
         let (requests, queue) = mpsc::channel(QUEUE_CAPACITY);
         let closed = |_| "connection closed".to_owned();
@@ -215,17 +209,19 @@ impl Previewer {
         let mut call = tonic::Request::new(ReceiverStream::new(queue));
         let store = self.snapshots.borrow().cluster();
         Hello::write(&self.zone, Some(store), None, call.metadata_mut());
+        Hello::write_preview(call.metadata_mut());
         let describe = |status: tonic::Status| format!("{}: {}", status.code(), status.message());
         let mut service = super::sync_service(channel);
-        let response =
-            with_open_timeout(service.global_to_zone_sync(call)).await?.map_err(describe)?;
+        let response = with_timeout(PREVIEW_OPEN_TIMEOUT, service.global_to_zone_sync(call))
+            .await?
+            .map_err(describe)?;
         hello::read_position(response.metadata()).map_err(describe)?;
         let mut responses = response.into_inner();
         let mut merged: Option<Batch> = None;
-        while let Some(response) = responses.message().await.map_err(describe)? {
-            // The adoption also makes the staged changes visible.
+        loop {
+            let response = with_timeout(PREVIEW_MESSAGE_TIMEOUT, responses.message()).await?;
+            let response = response.map_err(describe)?.ok_or("stream closed by the global node")?;
             let local = self.snapshots.borrow().clone();
-            let local = Direction::ToZone(self.zone.clone()).received(&local);
             let actions = receiver.receive(response, &local).map_err(|error| error.to_string())?;
             for action in actions {
                 match action {
@@ -255,11 +251,13 @@ impl Previewer {
                 }
             }
         }
-        Err("stream closed by the global node".to_owned())
     }
 }
 
-async fn with_open_timeout<T>(response: impl Future<Output = T>) -> Result<T, String> {
-    let response = tokio::time::timeout(PREVIEW_OPEN_TIMEOUT, response).await;
-    response.map_err(|_| format!("no response within {} s", PREVIEW_OPEN_TIMEOUT.as_secs()))
+async fn with_timeout<T>(
+    timeout: Duration,
+    response: impl Future<Output = T>,
+) -> Result<T, String> {
+    let response = tokio::time::timeout(timeout, response).await;
+    response.map_err(|_| format!("no response within {} s", timeout.as_secs()))
 }

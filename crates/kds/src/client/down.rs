@@ -76,6 +76,7 @@ pub(super) async fn run(
             match action {
                 Action::Reply(request) => enqueue(&requests, *request).await?,
                 Action::Accepted => {
+                    zone.opened.cancel();
                     if let Some(adoption) = adoption.take() {
                         zone.adopt(adoption, last).await?;
                     }
@@ -90,7 +91,6 @@ pub(super) async fn run(
                         zone.state.send_if_modified(set_syncing);
                     }
                     zone.accepted.send_replace(true);
-                    zone.opened.cancel();
                 }
                 Action::Apply(batch) => {
                     rejected.extend(kinds_of(&batch.rejected));
@@ -145,10 +145,12 @@ impl Zone<'_> {
         adoption: AdoptRequest,
         last: &mut Option<StreamPosition>,
     ) -> Result<(), Disconnect> {
-        let batch = adoption.plan.batch(self.zone.clone());
-        if let Err(error) = self.inbox.apply(batch).await {
-            adoption.reject(AdoptError::WriteFailed(error.to_string()));
-            return Err(Disconnect::Failed(error.to_string()));
+        let cluster_version = self.snapshots.borrow().cluster_version();
+        for batch in adoption.plan.batches(self.zone, cluster_version) {
+            if let Err(error) = self.inbox.apply(batch).await {
+                adoption.reject(AdoptError::WriteFailed(error.to_string()));
+                return Err(Disconnect::Failed(error.to_string()));
+            }
         }
         self.record_position(Some(adoption.plan.position), last);
         let version = adoption.plan.position.version;

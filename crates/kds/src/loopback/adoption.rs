@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use higuma_model::{Audience, ClusterId, Key, Kind, Owner};
+use higuma_model::{Audience, ClusterId, Key, Kind, Owner, Resource, SyncBatch};
 use tokio::task::JoinSet;
 
 use super::large_batches::long_names;
@@ -169,6 +169,58 @@ async fn preview_merges_multiple_batches() {
     wait_synced(&adoption).await;
     let want = expected(&other, &[key(Kind::ZoneIngress, NORTH)]);
     assert!(copy(&to_west(), &west.state.borrow()) == want);
+}
+
+#[tokio::test]
+async fn plan_is_relative_to_visible_state_and_discards_staged_backlog() {
+    let history = original_global();
+    let west = synced_zone(&history).await;
+    west.state.send_modify(|state| {
+        let mut next = crate::testing::upgraded(state);
+        let upstream = next.upstream().unwrap();
+        let mut staged = Resource::clone(next.of_kind(Kind::TrafficPermission).next().unwrap());
+        staged.key = policy("staged");
+        let removed =
+            next.iter().filter(|resource| ["p1", "p2"].contains(&resource.display_name()));
+        let part = SyncBatch {
+            zone: None,
+            position: Position { version: upstream.version + 10, ..upstream },
+            base_version: None,
+            upserts: vec![staged],
+            removed: removed.map(|resource| resource.key.clone()).collect(),
+            is_partial: true,
+            adoption_part: None,
+        };
+        next.stage(&part, next.version() + 1);
+        *state = Arc::new(next);
+    });
+
+    let mut rolled_back = History::from_state(history.latest());
+    rolled_back.delete(Kind::TrafficPermission, "p1");
+    let mut tasks = JoinSet::new();
+    let (store, _) = Store::new(rolled_back.latest());
+    let node = Node::serve(&store, ANY_PORT).await;
+    let adoption = start(&mut tasks, &west, &node, None);
+    wait_fenced(&adoption).await;
+
+    let plan = adoption.preview().await.unwrap();
+    assert_eq!(names(&plan.removed), ["p1"]);
+    assert_eq!(plan.added, []);
+    adoption.adopt(plan.position).await.unwrap();
+    assert_eq!(copy(&to_west(), &west.state.borrow()), expected(&rolled_back, &[]));
+}
+
+#[tokio::test]
+async fn preview_is_not_reported_as_a_stream_of_the_zone() {
+    let history = original_global();
+    let west = synced_zone(&history).await;
+    let (store, mut events) = Store::new(history.latest());
+    let node = Node::serve(&store, ANY_PORT).await;
+
+    // The client's task never runs, so the preview is the only stream.
+    let (adoption, _task) = client(client_config(&west, &[&node], no_reports())).unwrap();
+    adoption.preview().await.unwrap();
+    assert!(events.try_recv().is_err());
 }
 
 /// Proxies and policies may change between the backup and the loss of the cluster.

@@ -67,11 +67,7 @@ impl Snapshot {
                 self.resources.put(self.cluster, after);
             }
             // Only the global sends secrets.
-            if let Some(staged) = self.staged_from_global(&secret.key)
-                && let Some(after) = secret.apply_to(staged)
-            {
-                *staged = after;
-            }
+            self.replace_staged(&secret.key, |staged| secret.apply_to(staged));
         }
 
         let since = match self.encryption {

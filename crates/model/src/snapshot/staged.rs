@@ -12,24 +12,48 @@ use crate::Key;
 use crate::resource::{Owner, Resource};
 use crate::transaction::SyncBatch;
 
-/// The sender of a batch: a zone, or `None` for the global control plane.
-type Sender = Option<Arc<str>>;
+/// The origin of staged changes.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Source {
+    Global,
+    Zone(Arc<str>),
+    Adoption,
+}
 
-/// The parts of one sender's backlog that have arrived.
+impl Source {
+    /// Returns the backlog of `zone`, or of the global if it is `None`.
+    fn backlog(zone: Option<&str>) -> Self {
+        match zone {
+            Some(zone) => Self::Zone(Arc::from(zone)),
+            None => Self::Global,
+        }
+    }
+
+    fn of(batch: &SyncBatch) -> Self {
+        match batch.adoption_part {
+            Some(_) => Self::Adoption,
+            None => Self::backlog(batch.zone.as_deref()),
+        }
+    }
+}
+
+/// The parts that have arrived from one source.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct StagedChanges {
     position: Upstream,
+    /// The number of the latest part, if the source is an adoption.
+    adoption_part: Option<u32>,
     /// The new value of each key, or `None` for a removal.
     values: OrdMap<Key, Option<Arc<Resource>>>,
 }
 
-pub(super) type Staged = OrdMap<Sender, StagedChanges>;
+pub(super) type Staged = OrdMap<Source, StagedChanges>;
 
 impl Snapshot {
     /// Returns the position from which this zone resumes its sync. It is ahead of the
     /// [`upstream`](Self::upstream) position while changes are staged.
     pub fn resume_position(&self) -> Option<Upstream> {
-        match self.staged.get(&None) {
+        match self.staged.get(&Source::Global) {
             Some(staged) => Some(staged.position),
             None => self.upstream,
         }
@@ -37,7 +61,7 @@ impl Snapshot {
 
     /// Returns whether a backlog from `zone`, or from the global if it is `None`, is incomplete.
     pub fn has_staged(&self, zone: Option<&str>) -> bool {
-        self.staged.contains_key(&zone.map(Arc::from))
+        self.staged.contains_key(&Source::backlog(zone))
     }
 
     /// Iterates over the keys that a sender has staged, each with its value or `None` for a removal.
@@ -45,14 +69,29 @@ impl Snapshot {
         &self,
         zone: Option<&str>,
     ) -> impl Iterator<Item = (&Key, Option<&Resource>)> + use<'_> {
-        let staged = self.staged.get(&zone.map(Arc::from));
+        let staged = self.staged.get(&Source::backlog(zone));
         let values = staged.into_iter().flat_map(|staged| &staged.values);
         values.map(|(key, value)| (key, value.as_deref()))
     }
 
-    /// Stores a part of a backlog at `version`, without changing any visible resource.
+    /// Returns whether `batch` is a later part of an adoption whose previous part is not staged.
+    pub fn lacks_previous_part(&self, batch: &SyncBatch) -> bool {
+        let Some(previous) = batch.adoption_part.and_then(|part| part.checked_sub(1)) else {
+            return false;
+        };
+        self.staged.get(&Source::Adoption).is_none_or(|staged| {
+            staged.position != batch.position || staged.adoption_part != Some(previous)
+        })
+    }
+
+    /// Stores a batch at `version`, without changing any visible resource.
     pub fn stage(&mut self, batch: &SyncBatch, version: u64) {
-        let previous = self.staged.remove(&batch.zone);
+        // An interrupted adoption is abandoned when the zone syncs, or starts another adoption.
+        if batch.zone.is_none() && matches!(batch.adoption_part, None | Some(0)) {
+            self.staged.remove(&Source::Adoption);
+        }
+
+        let previous = self.staged.remove(&Source::of(batch));
         let mut values = previous.map(|staged| staged.values).unwrap_or_default();
 
         // Only existing keys are recorded, which bounds the number of removals.
@@ -68,7 +107,15 @@ impl Snapshot {
             values.insert(resource.key.clone(), Some(Arc::new(copy)));
         }
 
-        self.staged.insert(batch.zone.clone(), StagedChanges { position: batch.position, values });
+        // A complete adoption takes the place of the backlog.
+        let source = if batch.is_partial {
+            Source::of(batch)
+        } else {
+            Source::backlog(batch.zone.as_deref())
+        };
+        let staged =
+            StagedChanges { position: batch.position, adoption_part: batch.adoption_part, values };
+        self.staged.insert(source, staged);
         self.version = version;
     }
 
@@ -80,7 +127,7 @@ impl Snapshot {
         may_write: impl Fn(&Owner) -> bool,
         version: u64,
     ) {
-        let Some(staged) = self.staged.remove(&zone.map(Arc::from)) else { return };
+        let Some(staged) = self.staged.remove(&Source::backlog(zone)) else { return };
 
         for (key, value) in staged.values {
             let existing = self.get(&key);
@@ -110,20 +157,25 @@ impl Snapshot {
 
     /// Discards what a zone has staged.
     pub(super) fn discard_staged(&mut self, zone: &str) {
-        self.staged.remove(&Some(Arc::from(zone)));
+        self.staged.remove(&Source::backlog(Some(zone)));
     }
 
-    /// Returns each sender's staged changes as one batch, whose resources keep their `modified_at`.
+    /// Returns each source's staged changes as one batch, whose resources keep their `modified_at`.
     pub fn staged_batches(&self) -> Vec<SyncBatch> {
         let mut batches = Vec::new();
-        for (zone, staged) in &self.staged {
+        for (source, staged) in &self.staged {
+            let zone = match source {
+                Source::Zone(zone) => Some(zone.clone()),
+                Source::Global | Source::Adoption => None,
+            };
             let mut batch = SyncBatch {
-                zone: zone.clone(),
+                zone,
                 position: staged.position,
                 base_version: None,
                 upserts: Vec::new(),
                 removed: Vec::new(),
                 is_partial: true,
+                adoption_part: staged.adoption_part,
             };
             for (key, value) in &staged.values {
                 match value {
@@ -136,14 +188,25 @@ impl Snapshot {
         batches
     }
 
-    /// Iterates over the staged resources of all senders.
+    /// Iterates over the staged resources of all sources.
     pub(super) fn staged_resources(&self) -> impl Iterator<Item = &Arc<Resource>> {
         self.staged.values().flat_map(|staged| staged.values.values().flatten())
     }
 
-    /// Returns the resource that the global staged for `key`.
-    pub(super) fn staged_from_global(&mut self, key: &Key) -> Option<&mut Arc<Resource>> {
-        self.staged.get_mut(&None)?.values.get_mut(key)?.as_mut()
+    /// Replaces the resources that the global staged for `key`, wherever `replace` returns one.
+    pub(super) fn replace_staged(
+        &mut self,
+        key: &Key,
+        replace: impl Fn(&Resource) -> Option<Arc<Resource>>,
+    ) {
+        for source in [Source::Global, Source::Adoption] {
+            if let Some(staged) = self.staged.get_mut(&source)
+                && let Some(Some(resource)) = staged.values.get_mut(key)
+                && let Some(replacement) = replace(resource)
+            {
+                *resource = replacement;
+            }
+        }
     }
 }
 
@@ -151,8 +214,12 @@ impl Snapshot {
 pub(super) fn from_batches(batches: Vec<SyncBatch>) -> Staged {
     let mut all = Staged::new();
     for batch in batches {
-        let empty = || StagedChanges { position: batch.position, values: OrdMap::new() };
-        let staged = all.entry(batch.zone).or_insert_with(empty);
+        let empty = || StagedChanges {
+            position: batch.position,
+            adoption_part: batch.adoption_part,
+            values: OrdMap::new(),
+        };
+        let staged = all.entry(Source::of(&batch)).or_insert_with(empty);
         for key in batch.removed {
             staged.values.insert(key, None);
         }

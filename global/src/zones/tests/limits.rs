@@ -38,6 +38,7 @@ async fn zone_is_limited_to_half_of_quota() {
         removed: vec![],
         rejected: vec![],
         is_partial: false,
+        adoption_part: None,
     };
     global.registry.quota = 3 * batch("east", "a", 1).upserts[0].size() as u64;
     for (zone, name) in [("east", "a"), ("west", "b")] {
@@ -61,6 +62,7 @@ async fn staged_changes_count_toward_quota() {
         removed: vec![],
         rejected: vec![],
         is_partial: true,
+        adoption_part: None,
     };
     global.registry.quota = 3 * part("a", 1).upserts[0].size() as u64;
     put(&global.store, Role::Global, "east", &Zone::default()).await;

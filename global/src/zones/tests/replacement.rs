@@ -121,6 +121,7 @@ async fn rejects_data_dir_of_another_zone() {
         version: String::new(),
         supports_zone_cas: true,
         supports_zone_policies: true,
+        is_preview: false,
         certificate: None,
     };
     let denied = global.registry.admit(Flow::ToZone, &hello).await.unwrap_err();

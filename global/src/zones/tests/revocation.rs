@@ -98,6 +98,7 @@ async fn rejects_revoked_certificate_under_another_zone_name() {
             version: String::new(),
             supports_zone_cas: true,
             supports_zone_policies: true,
+            is_preview: false,
             certificate: Some(Certificate { serial: "0a".to_owned(), not_before: 1, zones }),
         };
         assert_eq!(global.registry.check_admitted(&hello, &state).is_ok(), accepted, "{issued_to}");

@@ -278,6 +278,8 @@ async fn removes_leader_but_not_last_voter() {
     expect_removed(&stopped, first).await;
     wait_for_leadership(&stores[&second]).await;
     write(&stores[&second], &put(1, "alone", "{}")).await;
+    let reason = expect_rejection(stores[&second].add_learner(4, "a:1", Some(second)).await);
+    assert!(reason.contains("is the only voter: add node 4"), "{reason}");
     let reason = expect_rejection(stores[&second].remove(second).await);
     assert!(
         reason.contains(&format!("cannot remove node {second}: it is the last voter")),
@@ -371,6 +373,32 @@ async fn replaces_lost_node_at_same_address() {
     let version = write(&new, &put(2, "after", "{}")).await;
     let state = stores[&2].read(Consistency::AtLeast(version)).await.unwrap();
     assert_eq!(state.content_hash(), new.snapshot().content_hash());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_one_of_two_learners_replaces_a_node() {
+    let env = TestCluster::new(3);
+    let stores = env.open_all().await;
+    stores[&1].transfer_leader(Some(1)).await.unwrap();
+    let follower = &stores[&2];
+
+    let mut learners = Vec::new();
+    for id in [4, 5] {
+        let (address, joining) = env.start_joining(id).await;
+        follower.add_learner(id, &address, Some(3)).await.unwrap();
+        let learner = joining.wait().await.unwrap();
+        wait_caught_up(&learner, follower).await;
+        learners.push(learner);
+    }
+
+    let voters = follower.promote(4, Some(3)).await.unwrap();
+    assert_eq!(voters, Some([1, 2, 4].into()));
+    let reason = expect_rejection(follower.promote(5, Some(3)).await);
+    assert!(reason.contains("node 3 has already been removed or replaced"), "{reason}");
+    assert_eq!(follower.promote(4, Some(3)).await.unwrap(), voters, "a retry succeeds");
+
+    assert_eq!(follower.remove(5).await.unwrap(), voters);
+    assert_eq!(follower.remove(4).await.unwrap(), Some([1, 2].into()));
 }
 
 /// Either removal leaves two of three voters running, but both would leave one of two.

@@ -5,6 +5,7 @@ use std::fs;
 
 use higuma_e2e::*;
 
+use crate::regions::large_zone_policy;
 use crate::support::*;
 
 const ZONES: [&str; 2] = ["east", "west"];
@@ -97,6 +98,38 @@ async fn zones_fence_rolled_back_global_until_adopted() -> Result<()> {
     adopt("east", "east").prints("already in sync").await?;
     load.wait_for("web", "billing", 6).await?;
     load.finish().await?;
+    lab.finish()
+}
+
+/// Writes policies that are together larger than a transaction may be.
+async fn write_large_policies(lab: &Lab) -> Result<()> {
+    for number in 0..80 {
+        let name = format!("large-{number}");
+        let path = format!("/meshes/default/meshaccesslogs/{name}");
+        lab.rest("global")?.request("PUT", &path, Some(&large_zone_policy(&name))).await?.ok()?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn zone_resumes_after_many_lost_policies_are_reapplied() -> Result<()> {
+    let topology = Topology::new().globals(3).zone("east", 1).manifests(&[&mesh("default")]);
+    let lab = Lab::loopback(topology).await?;
+    lab.cli("wait --for zones").ok().await?;
+    lab.cli("backup saved").ok().await?;
+    write_large_policies(&lab).await?;
+    eventually("the zone has the policies", || lab.cli("wait --for zones").ok()).await?;
+
+    wipe(&lab, "global").await?;
+    recover(&lab, "restore saved")?.ok().await?;
+    lab.start("global").await?;
+    wait_zone(&lab, "east", "Fenced").await?;
+
+    write_large_policies(&lab).await?;
+    eventually("the zone syncs again", || lab.cli("wait --for zones").ok()).await?;
+    apply(&lab, &allow("later", "*"), "").ok().await?;
+    lab.cli("wait --for zones").ok().await?;
+    lab.cli_at("east", "get traffic-permissions").prints("later").await?;
     lab.finish()
 }
 

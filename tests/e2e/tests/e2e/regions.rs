@@ -350,7 +350,7 @@ async fn zone_catches_up_over_narrow_link() -> Result<()> {
 }
 
 /// Returns a policy of about 30 kB that a zone can own.
-fn large_zone_policy(name: &str) -> Value {
+pub(crate) fn large_zone_policy(name: &str) -> Value {
     let format = json!({"type": "Plain", "plain": "x".repeat(7_500)});
     let backend = json!({"type": "File", "file": {"path": "/dev/stdout", "format": format}});
     let rule = json!({"targetRef": {"kind": "Mesh"}, "default": {"backends": vec![backend; 4]}});
