@@ -76,8 +76,9 @@ pub enum ClientState {
     Connecting { last_error: Option<String> },
     /// The zone accepted the global's history and is catching up.
     Syncing,
-    /// The zone has applied all changes up to this version.
-    Synced { version: u64 },
+    /// The zone has applied all changes of `cluster` up to `version`. If the global was restored,
+    /// the zone's store names the previous cluster until the next change.
+    Synced { cluster: ClusterId, version: u64 },
     /// The global has a different history. Nothing is synced in either direction.
     Fenced { reason: String },
 }

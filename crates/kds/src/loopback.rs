@@ -220,7 +220,8 @@ async fn zone_ahead_by_marks_only_syncs_from_successor() {
     let backed_up = old.state.borrow().clone();
     old.put(Kind::Dataplane, "elsewhere", Owner::zone("east"), Audience::None);
     let marked_version = old.state.borrow().version();
-    wait_for_state(&mut states, |s| *s == ClientState::Synced { version: marked_version }).await;
+    let marked = ClientState::Synced { cluster: backed_up.cluster(), version: marked_version };
+    wait_for_state(&mut states, |s| *s == marked).await;
     assert!(
         west.state.borrow().upstream().is_some_and(|at| at.version < marked_version),
         "marks are not persisted"
@@ -267,7 +268,10 @@ async fn zone_fails_over_from_lagging_node() {
     assert_eq!(*west.state.borrow(), zone.latest(), "state did not regress");
     tasks.shutdown().await;
     let mut both = start_client(&mut tasks, &west, &[&lagging, &leading], no_reports());
-    let newest = ClientState::Synced { version: history.latest().version() };
+    let newest = ClientState::Synced {
+        cluster: history.latest().cluster(),
+        version: history.latest().version(),
+    };
     wait_for_state(&mut both, |state| *state == newest).await;
 }
 

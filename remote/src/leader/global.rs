@@ -69,13 +69,17 @@ impl GlobalSync {
         let prober = self.prober(&zone.name).map_err(|error| error.to_string())?;
         let upstream = zone.store.snapshot().upstream();
         let upstream = upstream.ok_or("it has not completed its first sync")?;
+        let cluster = match client.state() {
+            ClientState::Synced { cluster, .. } => cluster,
+            _ => upstream.cluster,
+        };
 
-        let latest = timeout_at(deadline, prober.latest_version(upstream.cluster)).await;
+        let latest = timeout_at(deadline, prober.latest_version(cluster)).await;
         let latest = latest.ok().flatten().ok_or("no global node reported its latest version")?;
 
         let mut states = client.states();
         let received = states.wait_for(
-            |state| matches!(state, ClientState::Synced { version } if *version >= latest),
+            |state| matches!(state, ClientState::Synced { version, .. } if *version >= latest),
         );
         if let Ok(Ok(_)) = timeout_at(deadline, received).await {
             return Ok(());
@@ -162,7 +166,7 @@ impl GlobalSync {
                     );
                 }
                 ClientState::Syncing => tracing::info!("connected to the global"),
-                ClientState::Synced { version } => {
+                ClientState::Synced { version, .. } => {
                     tracing::debug!(version, "in sync with the global");
                 }
                 ClientState::Fenced { reason } => {

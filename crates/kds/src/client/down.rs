@@ -190,9 +190,10 @@ impl Zone<'_> {
 
     fn record_progress(&self, receiver: &Receiver, last: &mut Option<StreamPosition>) {
         self.record_position(receiver.position(), last);
-        let version = receiver.position().map_or(0, |position| position.version);
-        if receiver.is_caught_up() {
-            self.state.send_replace(ClientState::Synced { version });
+        if let Some(Position { cluster, version, .. }) = receiver.position()
+            && receiver.is_caught_up()
+        {
+            self.state.send_replace(ClientState::Synced { cluster, version });
         } else {
             self.state.send_if_modified(set_syncing);
         }

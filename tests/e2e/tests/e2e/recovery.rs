@@ -101,6 +101,20 @@ async fn zones_fence_rolled_back_global_until_adopted() -> Result<()> {
     lab.finish()
 }
 
+#[tokio::test]
+async fn check_passes_after_restore_without_any_change() -> Result<()> {
+    let topology = Topology::new().globals(3).zone("east", 1).manifests(&[&mesh("default")]);
+    let lab = Lab::loopback(topology).await?;
+    lab.cli("wait --for zones").ok().await?;
+    lab.cli("backup saved").ok().await?;
+
+    wipe(&lab, "global").await?;
+    recover(&lab, "restore saved")?.ok().await?;
+    lab.start("global").await?;
+    eventually("check passes", || lab.cli("check").ok()).await?;
+    lab.finish()
+}
+
 /// Writes policies that are together larger than a transaction may be.
 async fn write_large_policies(lab: &Lab) -> Result<()> {
     for number in 0..80 {
