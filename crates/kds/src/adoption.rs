@@ -2,12 +2,13 @@
 //! different history. An operator previews the plan, and the zone applies exactly that plan.
 //!
 //! Resources owned by the global are replaced by its list, including removals. The global is not
-//! authoritative for resources owned by *other zones*, so a fenced zone retains those and never
-//! downgrades them. Their owners resend them when they connect to that global.
+//! authoritative for resources owned by *other zones*, so the zone retains those and never
+//! downgrades them. They carry a label until their owners resend them through that global, and
+//! until then only an explicit removal or pruning deletes them.
 
 use std::sync::Arc;
 
-use higuma_model::{ClusterVersion, Key, Owner, Resource, Snapshot};
+use higuma_model::{ClusterVersion, Key, Owner, Resource, Snapshot, labels};
 
 use crate::batch::{Batch, Position, Verdict};
 use crate::wire::Direction;
@@ -18,6 +19,28 @@ const PART_BYTES: usize = 256 << 10;
 
 /// Upper estimate of what a change adds to a log entry besides its own size.
 const CHANGE_OVERHEAD_BYTES: usize = 128;
+
+/// Treatment of other zones' resources that the global lacks or has in an older version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ForeignResources {
+    Retain,
+    /// Make them match the global.
+    Prune,
+}
+
+/// Returns whether a zone keeps `resource` although the global did not have it at the adoption.
+pub(crate) fn is_retained(resource: &Resource) -> bool {
+    resource.owner != Owner::Global && resource.labels.contains_key(labels::RETAINED)
+}
+
+/// Returns whether `received` is an older copy of another zone's resource than `existing`. The
+/// version alone does not tell, because it restarts when the owner's store is replaced.
+pub(crate) fn is_older_copy(received: &Resource, existing: &Resource) -> bool {
+    received.owner != Owner::Global
+        && received.owner == existing.owner
+        && received.version < existing.version
+        && received.modified <= existing.modified
+}
 
 /// A resource reference for display to operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,15 +76,14 @@ pub struct AdoptionPlan {
     pub retained: Vec<ResourceRef>,
     /// Resources that the zone rejects. Their local copies are left unchanged.
     pub rejected: Vec<Verdict>,
-    /// Resources to write: `added`, `changed`, and those that differ only in version.
+    /// Resources to write: `added`, `changed`, newly `retained`, and those that differ only in version.
     upserts: Vec<Resource>,
 }
 
 impl AdoptionPlan {
     /// Builds a plan from a preview batch. Returns `None` if the zone has never synced, because it
-    /// then accepts the first global automatically. `retain_foreign` protects other zones'
-    /// resources.
-    pub(crate) fn new(batch: Batch, local: &Snapshot, retain_foreign: bool) -> Option<Self> {
+    /// then accepts the first global automatically.
+    pub(crate) fn new(batch: Batch, local: &Snapshot, foreign: ForeignResources) -> Option<Self> {
         let mut plan = Self {
             position: batch.position,
             replaces: local.resume_position()?,
@@ -72,27 +94,36 @@ impl AdoptionPlan {
             rejected: batch.rejected,
             upserts: Vec::new(),
         };
-        batch
-            .upserts
-            .into_iter()
-            .for_each(|resource| plan.add_upsert(resource, local, retain_foreign));
+        for resource in batch.upserts {
+            plan.add_upsert(resource, local, foreign);
+        }
         for existing in batch.removed.iter().filter_map(|key| local.get(key)) {
-            let retain_foreign = retain_foreign && existing.owner != Owner::Global;
-            let list = if retain_foreign { &mut plan.retained } else { &mut plan.removed };
-            list.push(ResourceRef::new(existing));
+            if foreign == ForeignResources::Retain && existing.owner != Owner::Global {
+                plan.retain(existing);
+            } else {
+                plan.removed.push(ResourceRef::new(existing));
+            }
         }
         Some(plan)
     }
 
-    fn add_upsert(&mut self, resource: Resource, local: &Snapshot, retain_foreign: bool) {
+    fn retain(&mut self, existing: &Resource) {
+        self.retained.push(ResourceRef::new(existing));
+        if !is_retained(existing) {
+            let mut labeled = existing.clone();
+            labeled.labels.insert(labels::RETAINED.into(), "true".into());
+            self.upserts.push(labeled);
+        }
+    }
+
+    fn add_upsert(&mut self, resource: Resource, local: &Snapshot, foreign: ForeignResources) {
         let Some(existing) = local.get(&resource.key) else {
             self.added.push(ResourceRef::new(&resource));
             self.upserts.push(resource);
             return;
         };
-        let is_foreign = resource.owner != Owner::Global && resource.owner == existing.owner;
-        if retain_foreign && is_foreign && existing.version > resource.version {
-            self.retained.push(ResourceRef::new(existing));
+        if foreign == ForeignResources::Retain && is_older_copy(&resource, existing) {
+            self.retain(existing);
             return;
         }
         if **existing == (Resource { modified_at: existing.modified_at, ..resource.clone() }) {
@@ -107,6 +138,12 @@ impl AdoptionPlan {
     /// Returns whether the plan has no changes that are visible to proxies.
     pub fn is_empty(&self) -> bool {
         self.added.is_empty() && self.changed.is_empty() && self.removed.is_empty()
+    }
+
+    /// Returns whether the plan is older than the zone's position in the same cluster.
+    pub(crate) fn moves_backward(&self) -> bool {
+        self.position.cluster == self.replaces.cluster
+            && self.position.version < self.replaces.version
     }
 
     /// Returns whether the plan rejects nothing and changes only zone-owned resources.

@@ -27,7 +27,7 @@ use tonic::transport::Channel;
 use crate::inbox::{ClientInbox, ZoneReport};
 use crate::proto::kuma::mesh::v1alpha1::kds_sync_service_client::KdsSyncServiceClient;
 use crate::server::MAX_MESSAGE_BYTES;
-use crate::{Fence, Mutant, query};
+use crate::{Fence, ForeignResources, Mutant, query};
 pub use adopt::{AdoptError, Adoption, PreviewError};
 use adopt::{AdoptRequest, Previewer};
 pub use dial::AddressError;
@@ -252,7 +252,8 @@ impl Session {
         if !bypass_fence && !fence.may_auto_adopt() {
             return false;
         }
-        match self.previewer.preview(dialer, !bypass_fence).await {
+        let foreign = if bypass_fence { ForeignResources::Prune } else { ForeignResources::Retain };
+        match self.previewer.preview(dialer, foreign).await {
             Ok(plan) if bypass_fence || plan.preserves_policies() => {
                 self.adoption = Some(AdoptRequest::new(Arc::new(plan)).0);
             }

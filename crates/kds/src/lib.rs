@@ -34,7 +34,7 @@ mod loopback;
 #[cfg(test)]
 mod testing;
 
-pub use adoption::{AdoptionPlan, ResourceRef};
+pub use adoption::{AdoptionPlan, ForeignResources, ResourceRef};
 pub use client::{
     AddressError, AdoptError, Adoption, Client, ClientState, PreviewError, ProbeOutcome, Prober,
     client,

@@ -218,6 +218,9 @@ pub mod labels {
     pub const ORIGIN: &str = "kuma.io/origin";
     pub const POLICY_ROLE: &str = higuma_policy::ROLE_LABEL;
     pub const PROXY_TYPE: &str = "kuma.io/proxy-type";
+    /// Set by a zone on its copy of another zone's resource that an adopted global lacks, or has in
+    /// an older version.
+    pub const RETAINED: &str = "higuma.io/retained";
     /// Set by a zone on a Dataplane or ZoneIngress that disconnected without deregistering. Its
     /// endpoints are tried last.
     pub const SILENT: &str = "higuma.io/silent";

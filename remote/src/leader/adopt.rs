@@ -2,20 +2,23 @@
 //!
 //! ```text
 //! GET  /_kds             the sync state, and the reason if the zone is fenced
-//! GET  /_kds/difference  the changes that adoption would make, and the global's position
+//! GET  /_kds/difference  the changes that adoption would make, and the global's position;
+//!                        with ?prune=true, other zones' resources are not retained
 //! POST /_kds/adopt       syncs from the global at exactly that position
 //! ```
 
 use std::sync::Arc;
 
 use higuma_kds::batch::{Position, Verdict};
-use higuma_kds::{AdoptError, Adoption, AdoptionPlan, ClientState, PreviewError, ResourceRef};
+use higuma_kds::{
+    AdoptError, Adoption, AdoptionPlan, ClientState, ForeignResources, PreviewError, ResourceRef,
+};
 
 use higuma_model::{ClusterId, Owner};
 use higuma_rest::ApiError;
 use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::rejection::JsonRejection;
-use higuma_serve::axum::extract::{DefaultBodyLimit, Json, State};
+use higuma_serve::axum::extract::{DefaultBodyLimit, Json, RawQuery, State};
 use higuma_serve::axum::http::StatusCode;
 use higuma_serve::axum::routing::{any, get, post};
 use serde::{Deserialize, Serialize};
@@ -117,9 +120,20 @@ async fn state(State(api): State<KdsApi>) -> Result<Json<Value>, ApiError> {
     Ok(Json(api.status_json(&*api.adoption()?)))
 }
 
-async fn difference(State(api): State<KdsApi>) -> Result<Json<Value>, ApiError> {
+async fn difference(
+    State(api): State<KdsApi>,
+    RawQuery(query): RawQuery,
+) -> Result<Json<Value>, ApiError> {
+    let foreign = match query.as_deref() {
+        None | Some("" | "prune=false") => ForeignResources::Retain,
+        Some("prune=true") => ForeignResources::Prune,
+        Some(_) => {
+            return Err(ApiError::bad_request("invalid query: expected prune=true or prune=false"));
+        }
+    };
+
     let adoption = api.adoption()?;
-    let offer = adoption.preview().await.map_err(|error| {
+    let offer = adoption.preview(foreign).await.map_err(|error| {
         let status = match error {
             PreviewError::NeverSynced => StatusCode::CONFLICT,
             PreviewError::Unreachable(_) => StatusCode::SERVICE_UNAVAILABLE,
@@ -141,7 +155,7 @@ async fn adopt(
     let adopted = api.adoption()?.adopt(request.position()?).await;
     let offer = adopted.map_err(|error| {
         let (status, title) = match error {
-            AdoptError::NotPreviewed | AdoptError::GlobalChanged(_) => {
+            AdoptError::NotPreviewed | AdoptError::GlobalChanged(_) | AdoptError::Rejected(_) => {
                 (StatusCode::CONFLICT, ADOPT_FAILED)
             }
             AdoptError::WriteFailed(_) | AdoptError::Unreachable(_) => {

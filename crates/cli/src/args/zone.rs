@@ -146,14 +146,17 @@ command previews the changes, then resumes syncing from exactly the previewed st
 the global control plane was replaced after the preview. Resources owned by other zones are kept
 until those zones update them, so run the command for each zone.
 
---server must be the zone's own REST API. Its HTTP port listens on loopback, so run the command
-on the zone's host.")]
+--server must be the REST API of the zone's leader. Its HTTP port listens on loopback, so run the
+command on that host.")]
 pub(crate) struct AdoptArgs {
     /// Zone name
     pub(crate) name: String,
     /// Skip the confirmation prompt
     #[arg(short, long, conflicts_with = "dry_run")]
     pub(crate) yes: bool,
+    /// Also remove other zones' resources that the global lacks, once all zones have adopted
+    #[arg(long)]
+    pub(crate) prune: bool,
     /// Preview the changes without applying them
     #[arg(long)]
     pub(crate) dry_run: bool,

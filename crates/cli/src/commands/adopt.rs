@@ -13,12 +13,19 @@ use crate::output::{self, Format, confirm, print, table};
 pub(crate) async fn adopt(args: &AdoptArgs) -> Result<(), Failure> {
     let client = Session::open(&args.connection)?.client;
     check_zone(&client, &args.name).await?;
-    let preview = client.send(&Request::get(&["_kds", "difference"])).await?.body;
+
+    let mut request = Request::get(&["_kds", "difference"]);
+    if args.prune {
+        request = request.query("prune", "true");
+    }
+    let preview = client.send(&request).await?.body;
     if args.output == Format::Table {
         print(format_diff(&preview))?;
     }
-    let differs = needs_adoption(&preview);
-    let should_adopt = differs && !args.dry_run && (args.yes || confirm_adopt(args)?);
+
+    // The differences of a zone that syncs are changes on their way to it.
+    let is_needed = !is_syncing(&preview) || (args.prune && has_changes(&preview));
+    let should_adopt = is_needed && !args.dry_run && (args.yes || confirm_adopt(args)?);
     let mut result = preview.clone();
     if should_adopt {
         let request = Request::post(&["_kds", "adopt"], preview["offered"].clone());
@@ -28,19 +35,25 @@ pub(crate) async fn adopt(args: &AdoptArgs) -> Result<(), Failure> {
         Format::Table if should_adopt => {
             print(format!("zone {} adopted {}", args.name, format_position(&preview["offered"])))
         }
-        Format::Table if !differs && total(&preview, "refused") == 0 => {
+        Format::Table if is_needed => print("nothing was changed"),
+        Format::Table if has_changes(&preview) || total(&preview, "refused") > 0 => print(format!(
+            "zone {} is not fenced and keeps syncing; nothing was changed",
+            args.name
+        )),
+        Format::Table => {
             print(format!("zone {} is already in sync with this global control plane", args.name))
         }
-        Format::Table => print("nothing was changed"),
         format => print(output::value(&result, format)?),
     }
 }
 
-/// Returns whether adoption would change a resource, or the position of a zone that is not syncing.
-fn needs_adoption(preview: &Value) -> bool {
-    let is_syncing = preview["state"] == "Syncing" || preview["state"] == "Synced";
-    let has_changes = ["added", "changed", "removed"].iter().any(|list| total(preview, list) > 0);
-    has_changes || !is_syncing
+/// Returns whether the zone has accepted the global's history.
+fn is_syncing(preview: &Value) -> bool {
+    preview["state"] == "Syncing" || preview["state"] == "Synced"
+}
+
+fn has_changes(preview: &Value) -> bool {
+    ["added", "changed", "removed"].iter().any(|list| total(preview, list) > 0)
 }
 
 /// Checks that the server belongs to the named zone. Another zone's diff would be misleading.
@@ -72,11 +85,12 @@ fn confirm_adopt(args: &AdoptArgs) -> Result<bool, Failure> {
         true => String::new(),
         false => format!(" --server {}", server.join(",")),
     };
+    let prune = if args.prune { " --prune" } else { "" };
     confirm(
         &format!("Adopt this state in zone {}?", args.name),
         &format!(
             "Review the changes above or with --dry-run, then run `higuma zone adopt \
-             {}{server} --yes`",
+             {}{server}{prune} --yes`",
             args.name
         ),
     )
@@ -147,10 +161,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zone_without_changes_is_in_sync_only_while_it_syncs() {
-        assert!(!needs_adoption(&json!({"state": "Synced"})));
-        assert!(needs_adoption(&json!({"state": "Fenced"})));
-        assert!(needs_adoption(&json!({"state": "Connecting"})));
+    fn connecting_zone_is_not_syncing() {
+        assert!(is_syncing(&json!({"state": "Synced"})));
+        assert!(!is_syncing(&json!({"state": "Fenced"})));
+        assert!(!is_syncing(&json!({"state": "Connecting"})));
     }
 
     #[test]

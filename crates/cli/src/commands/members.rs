@@ -62,7 +62,11 @@ pub(super) async fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
     }
     let node = NewNode { id: with, address: &args.address, replaces: Some(old) };
     let change = node.join(&client, args.timeout).await?;
-    print(with_quorum(&format!("node {with} replaced node {old} as a voter"), &change))?;
+    let message = match member(&before, old) {
+        Some(_) => format!("node {with} replaced node {old} as a voter"),
+        None => format!("node {with} is already a voter, and node {old} is no longer a member"),
+    };
+    print(with_quorum(&message, &change))?;
     print_removal_hint(old);
     print_addition_hint(with);
     Ok(())
@@ -103,8 +107,7 @@ impl NewNode<'_> {
         let has_joined = self.has_joined(&fetch_status(client).await?);
 
         // This validates the arguments even if nothing is left to do.
-        let body = json!({"id": self.id, "address": self.address, "replaces": self.replaces});
-        send_change(client, &Request::post(&["_cluster", "members"], body)).await?;
+        self.add_learner(client).await?;
         if !has_joined {
             print(format!("node {} at {} added as a learner", self.id, self.address))?;
             self.catch_up(client, timeout).await?;
@@ -128,6 +131,11 @@ impl NewNode<'_> {
         Err(failure)
     }
 
+    async fn add_learner(&self, client: &Client) -> Result<ApiResponse, CallError> {
+        let body = json!({"id": self.id, "address": self.address, "replaces": self.replaces});
+        send_change(client, &Request::post(&["_cluster", "members"], body)).await
+    }
+
     /// Returns whether an earlier run already completed the change.
     fn has_joined(&self, cluster: &Value) -> bool {
         let replaced = self.replaces.is_none_or(|old| member(cluster, old).is_none());
@@ -138,17 +146,19 @@ impl NewNode<'_> {
     async fn catch_up(&self, client: &Client, timeout: Duration) -> Result<(), Failure> {
         let (started, mut last_report) = (Instant::now(), None);
         let mut initial_version = None;
-        let mut was_member = false;
         loop {
             let cluster = fetch_status(client).await?;
             let version = cluster["version"].as_u64().unwrap_or_default();
             let version = *initial_version.get_or_insert(version);
             let learner = member(&cluster, self.id);
-            if learner.is_none() && was_member {
+
+            // The status may be stale, but the leader refuses to add a removed node again.
+            if learner.is_none()
+                && let Err(CallError::Rejected(_)) = self.add_learner(client).await
+            {
                 let message = format!("node {} was removed before it had caught up", self.id);
                 return Err(Failure::error(message));
             }
-            was_member = learner.is_some();
 
             let lag = learner.and_then(|member| member["lag"].as_u64());
             // A snapshot of a few large entries can take long, although the lag is small.

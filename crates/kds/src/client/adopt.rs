@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::ClientState;
 use super::dial::Dialer;
 use super::down::QUEUE_CAPACITY;
-use crate::adoption::AdoptionPlan;
+use crate::adoption::{AdoptionPlan, ForeignResources};
 use crate::batch::{Batch, Position};
 use crate::hello::{self, Hello};
 use crate::wire::Direction;
@@ -47,6 +47,8 @@ pub enum AdoptError {
     GlobalChanged(String),
     #[error("failed to write to the zone's store: {0}")]
     WriteFailed(String),
+    #[error("the zone's store rejected the adoption: {0}")]
+    Rejected(String),
     #[error("failed to resume from the previewed position on any global node: {0}")]
     Unreachable(String),
     #[error("the outcome of the adoption is unknown; check the zone's status")]
@@ -133,12 +135,13 @@ impl Adoption {
     ///
     /// # Errors
     /// Fails if no node responds or the zone has never synced.
-    pub async fn preview(&self) -> Result<Arc<AdoptionPlan>, PreviewError> {
+    pub async fn preview(
+        &self,
+        foreign: ForeignResources,
+    ) -> Result<Arc<AdoptionPlan>, PreviewError> {
         let mut inner = self.inner.lock().await;
         inner.previewed = None;
-        // Absence means deletion only if the zone already trusts this global.
-        let retain_foreign = !matches!(self.state(), ClientState::Synced { .. });
-        let plan = Arc::new(self.previewer.preview(&mut inner.dialer, retain_foreign).await?);
+        let plan = Arc::new(self.previewer.preview(&mut inner.dialer, foreign).await?);
         inner.previewed = Some(plan.clone());
         Ok(plan)
     }
@@ -159,6 +162,13 @@ impl Adoption {
             let done = inner.adopted.as_ref().filter(matches_position);
             return done.cloned().ok_or(AdoptError::NotPreviewed);
         };
+
+        // A zone that syncs can overtake a preview, which would then undo its latest changes.
+        if plan.moves_backward() && !matches!(self.state(), ClientState::Fenced { .. }) {
+            let reason = "the zone has received newer changes".to_owned();
+            return Err(AdoptError::GlobalChanged(reason));
+        }
+
         let (request, outcome) = AdoptRequest::new(plan.clone());
         if self.requests.send(request).await.is_err() {
             return Err(AdoptError::WriteFailed("the zone is shutting down".to_owned()));
@@ -176,7 +186,7 @@ impl Previewer {
     pub(super) async fn preview(
         &self,
         dialer: &mut Dialer,
-        retain_foreign: bool,
+        foreign: ForeignResources,
     ) -> Result<AdoptionPlan, PreviewError> {
         if self.snapshots.borrow().resume_position().is_none() {
             return Err(PreviewError::NeverSynced);
@@ -184,7 +194,7 @@ impl Previewer {
         let mut errors = Vec::new();
         for _ in 0..dialer.len() {
             let address = dialer.next();
-            match self.preview_node(dialer, retain_foreign).await {
+            match self.preview_node(dialer, foreign).await {
                 Ok(plan) => return Ok(plan),
                 Err(error) => errors.push(format!("{address}: {error}")),
             }
@@ -195,7 +205,7 @@ impl Previewer {
     async fn preview_node(
         &self,
         dialer: &Dialer,
-        retain_foreign: bool,
+        foreign: ForeignResources,
     ) -> Result<AdoptionPlan, String> {
         let channel = with_timeout(PREVIEW_OPEN_TIMEOUT, dialer.connect())
             .await?
@@ -233,7 +243,7 @@ impl Previewer {
                         };
                         let reply = receiver.applied();
                         if receiver.is_caught_up() {
-                            let plan = AdoptionPlan::new(batch, &local, retain_foreign);
+                            let plan = AdoptionPlan::new(batch, &local, foreign);
                             return plan.ok_or_else(|| "no sync position available".to_owned());
                         }
                         merged = Some(batch);

@@ -14,7 +14,7 @@ use super::adopt::{AdoptError, AdoptRequest};
 use super::{ClientState, Disconnect, FENCED_RETRY_DELAY, PREVIEW_INTERVAL};
 use crate::batch::{Position, Verdict};
 use crate::hello::{self, Hello};
-use crate::inbox::ClientInbox;
+use crate::inbox::{ClientInbox, InboxError};
 use crate::messages::{Request, Response};
 use crate::wire::Direction;
 use crate::{Action, Fence, Mutant, Receiver};
@@ -148,7 +148,10 @@ impl Zone<'_> {
         let cluster_version = self.snapshots.borrow().cluster_version();
         for batch in adoption.plan.batches(self.zone, cluster_version) {
             if let Err(error) = self.inbox.apply(batch).await {
-                adoption.reject(AdoptError::WriteFailed(error.to_string()));
+                adoption.reject(match &error {
+                    InboxError::Rejected(reason) => AdoptError::Rejected(reason.clone()),
+                    InboxError::Unavailable(_) => AdoptError::WriteFailed(error.to_string()),
+                });
                 return Err(Disconnect::Failed(error.to_string()));
             }
         }

@@ -8,6 +8,8 @@ use tokio::task::JoinSet;
 
 use super::large_batches::long_names;
 use super::*;
+use crate::ForeignResources::{Prune, Retain};
+use crate::adoption::is_retained;
 use crate::testing::key;
 use crate::{AdoptError, Adoption, AdoptionPlan, Mutant, PreviewError};
 
@@ -121,7 +123,7 @@ async fn fenced_zone_syncs_after_adoption() {
         let adoption = start(&mut tasks, &west, &node, None);
         assert!(wait_fenced(&adoption).await.contains(reason), "{label}: {:?}", adoption.state());
 
-        let plan = adoption.preview().await.unwrap();
+        let plan = adoption.preview(Retain).await.unwrap();
         assert_eq!(plan.removed.len(), removed, "{label}: {:?}", names(&plan.removed));
         assert_eq!(names(&plan.retained), retained, "{label}");
         assert_eq!(plan.position.cluster, global.latest().cluster(), "{label}");
@@ -159,7 +161,7 @@ async fn preview_merges_multiple_batches() {
     let node = Node::serve(&store, ANY_PORT).await;
     let adoption = start(&mut tasks, &west, &node, None);
     wait_fenced(&adoption).await;
-    let plan = adoption.preview().await.unwrap();
+    let plan = adoption.preview(Retain).await.unwrap();
     assert_eq!(
         (plan.added.len(), plan.removed.len()),
         (6000, 61),
@@ -203,7 +205,7 @@ async fn plan_is_relative_to_visible_state_and_discards_staged_backlog() {
     let adoption = start(&mut tasks, &west, &node, None);
     wait_fenced(&adoption).await;
 
-    let plan = adoption.preview().await.unwrap();
+    let plan = adoption.preview(Retain).await.unwrap();
     assert_eq!(names(&plan.removed), ["p1"]);
     assert_eq!(plan.added, []);
     adoption.adopt(plan.position).await.unwrap();
@@ -219,8 +221,51 @@ async fn preview_is_not_reported_as_a_stream_of_the_zone() {
 
     // The client's task never runs, so the preview is the only stream.
     let (adoption, _task) = client(client_config(&west, &[&node], no_reports())).unwrap();
-    adoption.preview().await.unwrap();
+    adoption.preview(Retain).await.unwrap();
     assert!(events.try_recv().is_err());
+}
+
+#[tokio::test]
+async fn older_copy_does_not_replace_retained_resource() {
+    let backup = original_global();
+    let mut lost = backup.clone();
+    let north = Owner::zone("north");
+    let audience = Audience::AllExcept(north.clone());
+    lost.put(Kind::ZoneIngress, NORTH, north.clone(), audience.clone());
+    let west = synced_zone(&lost).await;
+    let ingress = |zone: &Snapshot| zone.get(&key(Kind::ZoneIngress, NORTH)).unwrap().clone();
+    let newest = ingress(&west.state.borrow()).version;
+
+    let mut tasks = JoinSet::new();
+    let (store, _) = Store::new(Arc::new(backup.latest().to_successor(ClusterId(4))));
+    let node = Node::serve(&store, ANY_PORT).await;
+    wait_synced(&start(&mut tasks, &west, &node, None)).await;
+
+    // After a restart, the global resends what differs from the zone's inventory.
+    tasks.shutdown().await;
+    wait_synced(&start(&mut tasks, &west, &node, None)).await;
+    assert_eq!(ingress(&west.state.borrow()).version, newest);
+
+    store.put(Kind::ZoneIngress, NORTH, north, audience);
+    west.wait_until("the owner's update", |zone| !is_retained(&ingress(zone))).await;
+}
+
+#[tokio::test]
+async fn syncing_zone_does_not_adopt_older_preview() {
+    let history = original_global();
+    let mut newer = history.clone();
+    newer.policy("denial");
+    let west = synced_zone(&newer).await;
+
+    // The preview is older than the zone, which is not fenced.
+    let (store, _) = Store::new(history.latest());
+    let node = Node::serve(&store, ANY_PORT).await;
+    let (adoption, _task) = client(client_config(&west, &[&node], no_reports())).unwrap();
+    let plan = adoption.preview(Prune).await.unwrap();
+    assert_eq!(names(&plan.removed), ["denial"]);
+
+    let error = adoption.adopt(plan.position).await.unwrap_err();
+    assert!(matches!(error, AdoptError::GlobalChanged(_)), "{error}");
 }
 
 /// Proxies and policies may change between the backup and the loss of the cluster.
@@ -278,7 +323,7 @@ async fn rejects_adoption_if_history_changed_since_preview() {
     let node = Node::serve(&store, ANY_PORT).await;
     let adoption = start(&mut tasks, &west, &node, None);
     wait_fenced(&adoption).await;
-    let plan = adoption.preview().await.unwrap();
+    let plan = adoption.preview(Retain).await.unwrap();
     let address = node.stop().await;
 
     // Same version numbers, different history.
@@ -291,7 +336,7 @@ async fn rejects_adoption_if_history_changed_since_preview() {
     assert_eq!(*west.state.borrow(), before, "nothing changed");
     wait_fenced(&adoption).await;
 
-    let plan = adoption.preview().await.unwrap();
+    let plan = adoption.preview(Retain).await.unwrap();
     adoption.adopt(plan.position).await.unwrap();
     wait_synced(&adoption).await;
     assert_eq!(copy(&to_west(), &west.state.borrow()), expected(&second, &[]));
@@ -299,7 +344,7 @@ async fn rejects_adoption_if_history_changed_since_preview() {
 }
 
 #[tokio::test]
-async fn second_adoption_removes_retained_resources() {
+async fn only_pruning_removes_retained_resources() {
     let west = synced_zone(&original_global()).await;
     let mut tasks = JoinSet::new();
     let mut other = History::new(ClusterId(4));
@@ -308,7 +353,7 @@ async fn second_adoption_removes_retained_resources() {
     let node = Node::serve(&store, ANY_PORT).await;
     let adoption = start(&mut tasks, &west, &node, None);
     wait_fenced(&adoption).await;
-    let plan = adoption.preview().await.unwrap();
+    let plan = adoption.preview(Retain).await.unwrap();
     adoption.adopt(plan.position).await.unwrap();
     wait_synced(&adoption).await;
     let north = key(Kind::ZoneIngress, NORTH);
@@ -317,11 +362,21 @@ async fn second_adoption_removes_retained_resources() {
         "its zone may not have connected to the new global yet"
     );
 
-    let plan = adoption.preview().await.unwrap();
+    let repeated = adoption.preview(Retain).await.unwrap();
+    assert!(repeated.is_empty(), "{repeated:?}");
+    let inventory = crate::receiver::inventory(&to_west(), &west.state.borrow(), false);
+    let listed = inventory.iter().flat_map(|request| request.initial_resource_versions.keys());
+    assert_eq!(
+        listed.filter(|name| name.contains(NORTH)).count(),
+        0,
+        "a verification would remove it"
+    );
+
+    let plan = adoption.preview(Prune).await.unwrap();
     assert_eq!((names(&plan.removed), plan.retained.len()), (vec![NORTH], 0));
     adoption.adopt(plan.position).await.unwrap();
     assert!(west.state.borrow().get(&north).is_none());
-    let plan: Arc<AdoptionPlan> = adoption.preview().await.unwrap();
+    let plan: Arc<AdoptionPlan> = adoption.preview(Retain).await.unwrap();
     assert!(plan.is_empty(), "{plan:?}");
 }
 
@@ -332,12 +387,12 @@ async fn preview_fails_if_never_synced_or_unreachable() {
     let (fresh, _) = Store::new(zone().latest());
     let node = Node::serve(&store, ANY_PORT).await;
     let (adoption, _) = client(client_config(&fresh, &[&node], no_reports())).unwrap();
-    assert_eq!(adoption.preview().await, Err(PreviewError::NeverSynced));
+    assert_eq!(adoption.preview(Retain).await, Err(PreviewError::NeverSynced));
 
     let west = synced_zone(&original_global()).await;
     let adoption = start(&mut tasks, &west, &node, None);
     node.stop().await;
-    let error = adoption.preview().await.unwrap_err().to_string();
+    let error = adoption.preview(Retain).await.unwrap_err().to_string();
     assert!(error.contains("127.0.0.1") && error.contains("any global node"), "{error}");
 }
 

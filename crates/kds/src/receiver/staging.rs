@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use envoy_types::pb::envoy::service::discovery::v3::Resource as Entry;
-use higuma_model::{Key, Kind, Resource, Snapshot, digest};
+use higuma_model::{Key, Kind, Resource, Snapshot, digest, labels};
 use prost::Message;
 
 use super::ReceiveError;
+use crate::adoption::{is_older_copy, is_retained};
 use crate::batch::{MAX_BATCH_BYTES, MAX_REASON_CHARS, Verdict};
 use crate::messages::{self, Request, Response};
 use crate::wire::{self, Direction, split_entry_name};
@@ -58,7 +59,8 @@ pub(super) fn inventory_of(
     local: &Snapshot,
     digests: bool,
 ) -> Request {
-    let synced = local.of_kind(kind).filter(|r| direction.may_write(&r.owner));
+    // The sender would remove a retained resource if it were listed.
+    let synced = local.of_kind(kind).filter(|r| direction.may_write(&r.owner) && !is_retained(r));
     let version_tag = |r: &Resource| match digests {
         true => format!("{}/{:016x}", r.version, digest(&r.spec)),
         false => r.version.to_string(),
@@ -118,7 +120,11 @@ impl StagedBatch {
                 match validate_entry(direction, kind, &entry, local) {
                     Ok(resource) => {
                         listed.insert(resource.key.clone());
-                        validated.upserts.push(resource);
+                        // A preview lists everything, and leaves this decision to the plan.
+                        if prune_mode == PruneMode::Always || !downgrades_retained(&resource, local)
+                        {
+                            validated.upserts.push(resource);
+                        }
                     }
                     Err(reason) => validated.reject(kind.name(), &entry, &reason),
                 }
@@ -168,7 +174,9 @@ fn validate_entry(
     entry: &Entry,
     local: &Snapshot,
 ) -> Result<Resource, String> {
-    let resource = wire::decode(direction, kind, entry)?;
+    let mut resource = wire::decode(direction, kind, entry)?;
+    resource.labels.remove(labels::RETAINED);
+
     // Inventories and removals refer to the entry name, so it must match the resource.
     let expected_name = format!("{}.{}", resource.key.name(), resource.key.mesh());
     if entry.name != expected_name {
@@ -186,6 +194,11 @@ fn validate_entry(
         }
         _ => Ok(resource),
     }
+}
+
+fn downgrades_retained(received: &Resource, local: &Snapshot) -> bool {
+    let existing = local.get(&received.key);
+    existing.is_some_and(|existing| is_retained(existing) && is_older_copy(received, existing))
 }
 
 fn may_remove(direction: &Direction, key: &Key, local: &Snapshot) -> bool {

@@ -98,8 +98,8 @@ async fn replaces_adds_and_removes_members() -> Result<()> {
     lab.start("global-4").await?;
     lab.wait_for_log("global-4", "waiting to be added").await?;
     // The command is idempotent.
-    for _ in 0..2 {
-        lab.cli(&replace).ok().await?.assert_stdout("node 4 replaced node 3 as a voter: 3 voters");
+    for result in ["node 4 replaced node 3 as a voter", "node 3 is no longer a member"] {
+        lab.cli(&replace).ok().await?.assert_stdout(&format!("{result}: 3 voters"));
         wait_voters(&lab, &[1, 2, 4]).await?;
     }
 

@@ -96,6 +96,7 @@ async fn zones_fence_rolled_back_global_until_adopted() -> Result<()> {
     apply(&lab, &allow("third", "*"), "").ok().await?;
     wait_policies(&lab, &["allow-all", "third"]).await?;
     adopt("east", "east").prints("already in sync").await?;
+    adopt("east", "east --prune").prints("already in sync").await?;
     load.wait_for("web", "billing", 6).await?;
     load.finish().await?;
     lab.finish()
