@@ -143,6 +143,7 @@ fn parameter(name: &str) -> Value {
         "disable-mtls" => (flag, "Allow a change that disables a mesh's mTLS."),
         "bulk" => (flag, "Allow up to 2,048 operations. Requires an administrator."),
         "cascade" => (flag, "Also delete the resources that a zone owns."),
+        "prune" => (flag, "Also remove other zones' resources that the global lacks."),
         "shadow" => (text, "Treat the stored shadow policies of this mesh as enforced."),
         "ready" => (text, "Also report whether the instance `[MESH/]NAME` is ready."),
         "include_eds" => (flag, "Include the endpoints."),
