@@ -64,8 +64,9 @@ impl ResourceRef {
 /// The diff between a zone's state and the global's view of that zone at one position.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AdoptionPlan {
-    /// The global's position, which identifies this plan.
+    /// The global's position. Together with `foreign`, it identifies this plan.
     pub position: Position,
+    pub foreign: ForeignResources,
     /// The zone's current position, which adoption discards.
     pub replaces: Position,
     /// Resources that are missing from the zone.
@@ -76,7 +77,8 @@ pub struct AdoptionPlan {
     pub retained: Vec<ResourceRef>,
     /// Resources that the zone rejects. Their local copies are left unchanged.
     pub rejected: Vec<Verdict>,
-    /// Resources to write: `added`, `changed`, newly `retained`, and those that differ only in version.
+    /// Resources to write: `added`, `changed`, newly `retained`, and those that differ only in
+    /// version.
     upserts: Vec<Resource>,
 }
 
@@ -86,6 +88,7 @@ impl AdoptionPlan {
     pub(crate) fn new(batch: Batch, local: &Snapshot, foreign: ForeignResources) -> Option<Self> {
         let mut plan = Self {
             position: batch.position,
+            foreign,
             replaces: local.resume_position()?,
             added: Vec::new(),
             changed: Vec::new(),
@@ -95,7 +98,7 @@ impl AdoptionPlan {
             upserts: Vec::new(),
         };
         for resource in batch.upserts {
-            plan.add_upsert(resource, local, foreign);
+            plan.add_upsert(resource, local);
         }
         for existing in batch.removed.iter().filter_map(|key| local.get(key)) {
             if foreign == ForeignResources::Retain && existing.owner != Owner::Global {
@@ -116,13 +119,13 @@ impl AdoptionPlan {
         }
     }
 
-    fn add_upsert(&mut self, resource: Resource, local: &Snapshot, foreign: ForeignResources) {
+    fn add_upsert(&mut self, resource: Resource, local: &Snapshot) {
         let Some(existing) = local.get(&resource.key) else {
             self.added.push(ResourceRef::new(&resource));
             self.upserts.push(resource);
             return;
         };
-        if foreign == ForeignResources::Retain && is_older_copy(&resource, existing) {
+        if self.foreign == ForeignResources::Retain && is_older_copy(&resource, existing) {
             self.retain(existing);
             return;
         }

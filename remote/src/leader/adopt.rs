@@ -2,10 +2,11 @@
 //!
 //! ```text
 //! GET  /_kds             the sync state, and the reason if the zone is fenced
-//! GET  /_kds/difference  the changes that adoption would make, and the global's position;
-//!                        with ?prune=true, other zones' resources are not retained
+//! GET  /_kds/difference  the changes that adoption would make, and the global's position
 //! POST /_kds/adopt       syncs from the global at exactly that position
 //! ```
+//!
+//! With `?prune=true` on the last two, other zones' resources are not retained.
 
 use std::sync::Arc;
 
@@ -124,14 +125,7 @@ async fn difference(
     State(api): State<KdsApi>,
     RawQuery(query): RawQuery,
 ) -> Result<Json<Value>, ApiError> {
-    let foreign = match query.as_deref() {
-        None | Some("" | "prune=false") => ForeignResources::Retain,
-        Some("prune=true") => ForeignResources::Prune,
-        Some(_) => {
-            return Err(ApiError::bad_request("invalid query: expected prune=true or prune=false"));
-        }
-    };
-
+    let foreign = parse_prune(query.as_deref())?;
     let adoption = api.adoption()?;
     let offer = adoption.preview(foreign).await.map_err(|error| {
         let status = match error {
@@ -149,10 +143,12 @@ async fn difference(
 
 async fn adopt(
     State(api): State<KdsApi>,
+    RawQuery(query): RawQuery,
     request: Result<Json<PositionJson>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
+    let foreign = parse_prune(query.as_deref())?;
     let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
-    let adopted = api.adoption()?.adopt(request.position()?).await;
+    let adopted = api.adoption()?.adopt(request.position()?, foreign).await;
     let offer = adopted.map_err(|error| {
         let (status, title) = match error {
             AdoptError::NotPreviewed | AdoptError::GlobalChanged(_) | AdoptError::Rejected(_) => {
@@ -182,6 +178,14 @@ impl KdsApi {
         };
         let followed = self.zone.store.snapshot().upstream().map(PositionJson::from);
         json!({"zone": *self.zone.name, "state": state, "reason": reason, "followed": followed})
+    }
+}
+
+fn parse_prune(query: Option<&str>) -> Result<ForeignResources, ApiError> {
+    match query {
+        None | Some("" | "prune=false") => Ok(ForeignResources::Retain),
+        Some("prune=true") => Ok(ForeignResources::Prune),
+        Some(_) => Err(ApiError::bad_request("invalid query: expected prune=true or prune=false")),
     }
 }
 

@@ -14,10 +14,8 @@ pub(crate) async fn adopt(args: &AdoptArgs) -> Result<(), Failure> {
     let client = Session::open(&args.connection)?.client;
     check_zone(&client, &args.name).await?;
 
-    let mut request = Request::get(&["_kds", "difference"]);
-    if args.prune {
-        request = request.query("prune", "true");
-    }
+    let prune = args.prune.to_string();
+    let request = Request::get(&["_kds", "difference"]).query("prune", &prune);
     let preview = client.send(&request).await?.body;
     if args.output == Format::Table {
         print(format_diff(&preview))?;
@@ -28,7 +26,8 @@ pub(crate) async fn adopt(args: &AdoptArgs) -> Result<(), Failure> {
     let should_adopt = is_needed && !args.dry_run && (args.yes || confirm_adopt(args)?);
     let mut result = preview.clone();
     if should_adopt {
-        let request = Request::post(&["_kds", "adopt"], preview["offered"].clone());
+        let request =
+            Request::post(&["_kds", "adopt"], preview["offered"].clone()).query("prune", &prune);
         result["adopted"] = client.send(&request).await?.body["adopted"].clone();
     }
     match args.output {

@@ -41,7 +41,7 @@ pub enum PreviewError {
 /// An error from adopting a plan. Nothing was changed unless the error is `Unknown`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdoptError {
-    #[error("the requested position does not match the latest preview; preview the changes again")]
+    #[error("the request does not match the latest preview; preview the changes again")]
     NotPreviewed,
     #[error("the global control plane changed since the preview: {0}; preview the changes again")]
     GlobalChanged(String),
@@ -151,15 +151,21 @@ impl Adoption {
         self.states.clone()
     }
 
-    /// Applies the latest preview, which must be at `position`, and resumes syncing from there.
+    /// Applies the latest preview, which must have this `position` and treatment of `foreign`
+    /// resources, and resumes syncing from there.
     ///
     /// # Errors
     /// Fails if there is a newer preview, the global's history has changed, or the write fails.
-    pub async fn adopt(&self, position: Position) -> Result<Arc<AdoptionPlan>, AdoptError> {
+    pub async fn adopt(
+        &self,
+        position: Position,
+        foreign: ForeignResources,
+    ) -> Result<Arc<AdoptionPlan>, AdoptError> {
         let mut inner = self.inner.lock().await;
-        let matches_position = |plan: &&Arc<AdoptionPlan>| plan.position == position;
-        let Some(plan) = inner.previewed.as_ref().filter(matches_position).cloned() else {
-            let done = inner.adopted.as_ref().filter(matches_position);
+        let is_requested =
+            |plan: &&Arc<AdoptionPlan>| plan.position == position && plan.foreign == foreign;
+        let Some(plan) = inner.previewed.as_ref().filter(is_requested).cloned() else {
+            let done = inner.adopted.as_ref().filter(is_requested);
             return done.cloned().ok_or(AdoptError::NotPreviewed);
         };
 

@@ -128,11 +128,21 @@ async fn fenced_zone_syncs_after_adoption() {
         assert_eq!(names(&plan.retained), retained, "{label}");
         assert_eq!(plan.position.cluster, global.latest().cluster(), "{label}");
         let other = Position { version: plan.position.version + 1, ..plan.position };
-        assert_eq!(adoption.adopt(other).await, Err(AdoptError::NotPreviewed), "{label}");
+        assert_eq!(
+            adoption.adopt(other, plan.foreign).await,
+            Err(AdoptError::NotPreviewed),
+            "{label}"
+        );
+        let pruning = adoption.adopt(plan.position, Prune).await;
+        assert_eq!(pruning, Err(AdoptError::NotPreviewed), "{label}");
         assert_eq!(*west.state.borrow(), before, "{label}: nothing changed yet");
 
-        let adopted = adoption.adopt(plan.position).await.unwrap();
-        assert_eq!(adoption.adopt(plan.position).await, Ok(adopted), "{label}: retry");
+        let adopted = adoption.adopt(plan.position, plan.foreign).await.unwrap();
+        assert_eq!(
+            adoption.adopt(plan.position, plan.foreign).await,
+            Ok(adopted),
+            "{label}: retry"
+        );
         wait_synced(&adoption).await;
         let retained: Vec<Key> = retained.iter().map(|name| key(Kind::ZoneIngress, name)).collect();
         let want = expected(&global, &retained);
@@ -167,7 +177,7 @@ async fn preview_merges_multiple_batches() {
         (6000, 61),
         "the plan includes the last batch"
     );
-    adoption.adopt(plan.position).await.unwrap();
+    adoption.adopt(plan.position, plan.foreign).await.unwrap();
     wait_synced(&adoption).await;
     let want = expected(&other, &[key(Kind::ZoneIngress, NORTH)]);
     assert!(copy(&to_west(), &west.state.borrow()) == want);
@@ -208,7 +218,7 @@ async fn plan_is_relative_to_visible_state_and_discards_staged_backlog() {
     let plan = adoption.preview(Retain).await.unwrap();
     assert_eq!(names(&plan.removed), ["p1"]);
     assert_eq!(plan.added, []);
-    adoption.adopt(plan.position).await.unwrap();
+    adoption.adopt(plan.position, plan.foreign).await.unwrap();
     assert_eq!(copy(&to_west(), &west.state.borrow()), expected(&rolled_back, &[]));
 }
 
@@ -264,7 +274,7 @@ async fn syncing_zone_does_not_adopt_older_preview() {
     let plan = adoption.preview(Prune).await.unwrap();
     assert_eq!(names(&plan.removed), ["denial"]);
 
-    let error = adoption.adopt(plan.position).await.unwrap_err();
+    let error = adoption.adopt(plan.position, plan.foreign).await.unwrap_err();
     assert!(matches!(error, AdoptError::GlobalChanged(_)), "{error}");
 }
 
@@ -331,13 +341,13 @@ async fn rejects_adoption_if_history_changed_since_preview() {
     second.policy("y");
     let (store, _) = Store::new(second.latest());
     let node = Node::serve(&store, &address).await;
-    let error = adoption.adopt(plan.position).await.unwrap_err();
+    let error = adoption.adopt(plan.position, plan.foreign).await.unwrap_err();
     assert!(matches!(error, AdoptError::GlobalChanged(_)), "{error}");
     assert_eq!(*west.state.borrow(), before, "nothing changed");
     wait_fenced(&adoption).await;
 
     let plan = adoption.preview(Retain).await.unwrap();
-    adoption.adopt(plan.position).await.unwrap();
+    adoption.adopt(plan.position, plan.foreign).await.unwrap();
     wait_synced(&adoption).await;
     assert_eq!(copy(&to_west(), &west.state.borrow()), expected(&second, &[]));
     drop(node);
@@ -354,7 +364,7 @@ async fn only_pruning_removes_retained_resources() {
     let adoption = start(&mut tasks, &west, &node, None);
     wait_fenced(&adoption).await;
     let plan = adoption.preview(Retain).await.unwrap();
-    adoption.adopt(plan.position).await.unwrap();
+    adoption.adopt(plan.position, plan.foreign).await.unwrap();
     wait_synced(&adoption).await;
     let north = key(Kind::ZoneIngress, NORTH);
     assert!(
@@ -374,7 +384,7 @@ async fn only_pruning_removes_retained_resources() {
 
     let plan = adoption.preview(Prune).await.unwrap();
     assert_eq!((names(&plan.removed), plan.retained.len()), (vec![NORTH], 0));
-    adoption.adopt(plan.position).await.unwrap();
+    adoption.adopt(plan.position, plan.foreign).await.unwrap();
     assert!(west.state.borrow().get(&north).is_none());
     let plan: Arc<AdoptionPlan> = adoption.preview(Retain).await.unwrap();
     assert!(plan.is_empty(), "{plan:?}");

@@ -162,6 +162,7 @@ fn zones() -> Vec<Route> {
         get("/_kds", Admin, "Get the sync state, in a zone"),
         get("/_kds/difference", Admin, "Preview adopting the global, in a zone").query(&["prune"]),
         post("/_kds/adopt", Admin, "Adopt the global at a previewed position, in a zone")
+            .query(&["prune"])
             .takes(Content::Object),
         get("/_migration", Admin, "Compare the proxies in Kuma and Higuma, in a zone")
             .query(&["ready"])

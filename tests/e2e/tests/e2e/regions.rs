@@ -379,8 +379,16 @@ async fn backlog_takes_effect_at_once_in_both_directions() -> Result<()> {
     let lab = Lab::namespaces(topology).await?;
     eventually("the zone is in sync", || lab.cli("check").ok()).await?;
 
-    // More than one batch lies between the two policies of each side.
+    // On an open stream, the first policy would be sent by itself and arrive after the partition.
+    let offset = lab.log("east")?.len();
     lab.partition("east", "global")?;
+    eventually("the zone disconnects", || async {
+        ensure!(lab.log("east")?[offset..].contains("cannot reach the global"), "still connected");
+        Ok(())
+    })
+    .await?;
+
+    // More than one batch lies between the two policies of each side.
     for (node, large_policies) in [("global", 70), ("east", 5)] {
         write_policy(&lab, node, &format!("{node}-first")).await?;
         for number in 0..large_policies {
