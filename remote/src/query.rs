@@ -7,10 +7,10 @@ use std::time::Duration;
 use futures::future::{join_all, select_ok};
 use higuma_api::insight::Edge;
 use higuma_api::query::{
-    GlobalAccess, ProxyId, ProxyStatus, Query, QueryError, Reply, Versions, ZoneHealth,
-    ZoneTraffic, decode_reply, encode, parse,
+    GlobalAccess, ProxyId, ProxyStatus, Query, QueryError, Reply, RetainedResources, Versions,
+    ZoneHealth, ZoneTraffic, decode_reply, encode, parse,
 };
-use higuma_kds::ClientState;
+use higuma_kds::{ClientState, retained_resources};
 use higuma_model::spec::Presence;
 use higuma_model::{Key, Kind};
 use higuma_store::NodeId;
@@ -27,6 +27,8 @@ use crate::zone::Zone;
 const REPLY_RESERVE: Duration = Duration::from_secs(1);
 /// Leaves room for escaping within the limit of a KDS message.
 const MAX_REPLY_BYTES: usize = 6 << 20;
+/// The number of retained resources that are named. The rest are only counted.
+const MAX_RETAINED_NAMES: usize = 3;
 
 fn key(ProxyId { scope, name }: &ProxyId) -> Key {
     Key::proxy(scope, name)
@@ -59,7 +61,7 @@ pub(crate) async fn answer_global(zone: &Arc<Zone>, query: &[u8]) -> Vec<u8> {
 /// Answers for the whole zone.
 pub(crate) async fn answer(zone: &Arc<Zone>, query: &Query) -> Reply {
     match query {
-        Query::Trace(_) | Query::Receive(_) | Query::ProbeGlobal => {
+        Query::Trace(_) | Query::Receive(_) | Query::ProbeGlobal | Query::Retained => {
             answer_locally(zone, query).await
         }
         Query::Health => match zone.store.leader() {
@@ -199,7 +201,8 @@ async fn health(zone: &Zone) -> ZoneHealth {
 
     let ProbedCluster { cluster, write_error } = probed;
     let write_error = write_error.map(|error| error.to_string());
-    let mut health = ZoneHealth { write_error, sync_problem, ..ZoneHealth::default() };
+    let retained = retained(zone);
+    let mut health = ZoneHealth { write_error, sync_problem, retained, ..ZoneHealth::default() };
 
     match zone.global.get().and_then(GlobalSync::state) {
         Some(ClientState::Connecting { last_error }) => health.global_error = last_error,
@@ -218,7 +221,21 @@ async fn health(zone: &Zone) -> ZoneHealth {
     health
 }
 
-/// Answers a query about the proxies on the blocking pool.
+fn retained(zone: &Zone) -> RetainedResources {
+    let snapshot = zone.store.snapshot();
+    let mut retained = RetainedResources::default();
+    for resource in retained_resources(&zone.name, &snapshot) {
+        retained.total += 1;
+        if retained.first.len() < MAX_RETAINED_NAMES {
+            let kind = resource.key.kind();
+            let name = resource.display_name();
+            retained.first.push(format!("{kind} {name} of {}", resource.owner));
+        }
+    }
+    retained
+}
+
+/// Answers a query about the proxies or the resources on the blocking pool.
 async fn evaluate(zone: &Arc<Zone>, query: &Query) -> Reply {
     let (zone, query) = (zone.clone(), query.clone());
     let evaluation = spawn_blocking(move || {
@@ -234,6 +251,7 @@ async fn evaluate(zone: &Arc<Zone>, query: &Query) -> Reply {
             }
             Query::Traffic(mesh) => encode(&zone.agents.traffic(&view.world, mesh)),
             Query::Versions => encode(&zone.agents.versions()),
+            Query::Retained => encode(&retained(&zone)),
             Query::Agent(..)
             | Query::ZoneToken(..)
             | Query::Health

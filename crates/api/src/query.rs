@@ -61,6 +61,8 @@ messages! {
         ProbeGlobal,
         /// The [`GlobalAccess`] of each replica, by replica ID.
         GlobalAccess,
+        /// [`RetainedResources`]
+        Retained,
     }
 
     /// A query to an agent. Each variant names its result.
@@ -152,6 +154,7 @@ messages! {
         pub replica_problems: BTreeMap<u64, String>,
         /// By replica ID, the time on that replica's clock, in Unix milliseconds.
         pub replica_times: BTreeMap<u64, i64>,
+        pub retained: RetainedResources,
     }
 
     /// The global nodes to which a zone replica can open a new connection.
@@ -164,6 +167,15 @@ messages! {
         pub members: u32,
         /// The error of each configured address that failed.
         pub errors: BTreeMap<String, String>,
+    }
+
+    /// Other zones' resources that a zone kept at an adoption, although the global control plane lacks
+    /// them or has an older version.
+    #[derive(Default)]
+    pub struct RetainedResources {
+        pub total: u64,
+        /// Descriptions of the first few.
+        pub first: Vec<String>,
     }
 
     /// Numbers of connected proxies by version.
@@ -347,6 +359,28 @@ impl GlobalAccess {
     pub fn survives_failures(&self) -> bool {
         let tolerated = self.members.saturating_sub(1) / 2;
         self.nodes.len() > tolerated as usize
+    }
+}
+
+impl RetainedResources {
+    /// Names the resources that `zone` retains. Returns `None` if there are none.
+    pub fn describe(&self, zone: &str) -> Option<String> {
+        let mut names = self.first.join(", ");
+        let omitted = self.total.saturating_sub(self.first.len() as u64);
+        if omitted > 0 {
+            names = format!("{names} and {omitted} more");
+        }
+
+        let description = format!(
+            "zone {zone} retains resources that their owners have not confirmed since it adopted \
+             the global control plane: {names}"
+        );
+        (self.total > 0).then_some(description)
+    }
+
+    /// Tells an operator how to remove the resources that `zone` retains.
+    pub fn remedy(zone: &str) -> String {
+        format!("when all zones are online, run `higuma zone adopt {zone} --prune` in the zone")
     }
 }
 

@@ -33,6 +33,20 @@ pub(crate) fn is_retained(resource: &Resource) -> bool {
     resource.owner != Owner::Global && resource.labels.contains_key(labels::RETAINED)
 }
 
+/// Returns the resources of other zones that `zone` keeps until their owners resend them.
+pub fn retained_resources<'a>(zone: &Arc<str>, local: &'a Snapshot) -> Vec<&'a Resource> {
+    let direction = Direction::ToZone(zone.clone());
+    let mut retained = Vec::new();
+    for kind in direction.kinds() {
+        for resource in local.of_kind(*kind) {
+            if direction.may_write(&resource.owner) && is_retained(resource) {
+                retained.push(&**resource);
+            }
+        }
+    }
+    retained
+}
+
 /// Returns whether `received` is an older copy of another zone's resource than `existing`. The
 /// version alone does not tell, because it restarts when the owner's store is replaced.
 pub(crate) fn is_older_copy(received: &Resource, existing: &Resource) -> bool {

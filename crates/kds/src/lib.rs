@@ -34,7 +34,7 @@ mod loopback;
 #[cfg(test)]
 mod testing;
 
-pub use adoption::{AdoptionPlan, ForeignResources, ResourceRef};
+pub use adoption::{AdoptionPlan, ForeignResources, ResourceRef, retained_resources};
 pub use client::{
     AddressError, AdoptError, Adoption, Client, ClientState, PreviewError, ProbeOutcome, Prober,
     client,

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use higuma_api::check::{Check, Checks, Finding, Status};
 use higuma_api::cluster::{Cluster, Member};
 use higuma_api::progress::{Notice, Propagation, ZoneProgress};
-use higuma_api::query::{Query, QueryError, Versions, ZoneHealth};
+use higuma_api::query::{Query, QueryError, RetainedResources, Versions, ZoneHealth};
 use higuma_model::spec::ZoneInsight;
 use higuma_model::{Key, Kind, Role, Snapshot, unmatched_references};
 use higuma_store::{ProbedCluster, WriteError};
@@ -271,8 +271,11 @@ fn global_link(name: &str, health: HealthReply) -> Option<Finding> {
     if let Some(reason) = &health.fenced {
         return Some(fenced(name, reason));
     }
-    let Some(error) = health.global_error else {
-        return Some(out_of_sync(name, &health.sync_problem?));
+    let Some(error) = &health.global_error else {
+        return match &health.sync_problem {
+            Some(problem) => Some(out_of_sync(name, problem)),
+            None => retained(name, &health),
+        };
     };
     let message = format!("cannot sync with the global control plane: {error}");
     let fix = "proxies keep working, but policies and other zones are not updated until it is back";
@@ -283,6 +286,12 @@ fn out_of_sync(name: &str, problem: &str) -> Finding {
     let message = format!("zone {name} is not in sync: {}", shorten(problem));
     let fix = "check again after a large change or an outage; otherwise, see the zone's log";
     finding(Status::Fail, message, fix)
+}
+
+/// Reports resources that the zone still uses, although their owners may have deleted them.
+fn retained(name: &str, health: &ZoneHealth) -> Option<Finding> {
+    let message = shorten(&health.retained.describe(name)?);
+    Some(finding(Status::Warning, message, &RetainedResources::remedy(name)))
 }
 
 fn unknown_health(name: &str, error: &QueryError) -> Finding {
@@ -366,6 +375,7 @@ fn zones(
             }
         };
         findings.extend(replicas(name, zone, health));
+        findings.extend(health.and_then(|health| retained(name, health)));
 
         if let Some(health) = health.filter(|health| health.fenced.is_none())
             && let Some(problem) = &health.sync_problem

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use higuma_api::progress::ReplicaProgress;
+use higuma_api::query::{Query, QueryError, RetainedResources, parse};
 use higuma_kds::inbox::{KnownZones, Verified, Verify};
 use higuma_model::{Key, Kind, Rejection};
 use higuma_rest::{Action, ApiError, Progress as _};
@@ -12,7 +13,7 @@ use higuma_store::Consistency;
 use prost::Message as _;
 use prost::bytes::Bytes;
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{ZoneRegistry, random};
 
@@ -44,13 +45,17 @@ pub(super) async fn verify(
             return Err(conflict(verified.error));
         }
         if verified.done {
-            let replicas = wait_for_replicas(&registry, &zone, snapshot.version(), deadline).await;
+            let (replicas, retained) = tokio::join!(
+                wait_for_replicas(&registry, &zone, snapshot.version(), deadline),
+                query_retained(&registry, &zone),
+            );
             if let Some(reason) =
                 registry.reports.zone(&zone).and_then(|progress| progress.rejected)
             {
                 return Err(conflict(reason));
             }
-            return Ok(Json(response_body(&zone, &verified, &replicas)));
+            let retained = retained.map_err(|error| conflict(error.to_string()))?;
+            return Ok(Json(response_body(&zone, &verified, &replicas, &retained)));
         }
         if Instant::now() > deadline {
             let reason = format!(
@@ -99,14 +104,35 @@ async fn wait_for_replicas(
     }
 }
 
-fn response_body(zone: &str, verified: &Verified, replicas: &[ReplicaProgress]) -> Value {
+/// Returns the resources that the zone excludes from the comparison.
+async fn query_retained(
+    registry: &ZoneRegistry,
+    zone: &str,
+) -> Result<RetainedResources, QueryError> {
+    let query = Query::Retained;
+    let reply = timeout(query.timeout(), registry.reports.query(zone, &query)).await;
+    match parse(reply.unwrap_or(Err(QueryError::Timeout))) {
+        // An older release excludes nothing.
+        Err(QueryError::Unsupported) => Ok(RetainedResources::default()),
+        result => result,
+    }
+}
+
+fn response_body(
+    zone: &str,
+    verified: &Verified,
+    replicas: &[ReplicaProgress],
+    retained: &RetainedResources,
+) -> Value {
     let first = Some(&verified.first).filter(|first| !first.is_empty());
+    let covers_replicas = !replicas.is_empty() && replicas.iter().all(|replica| replica.in_sync);
     json!({
         "zone": zone,
         "compared": verified.compared,
         "differing": verified.differing,
         "first": first,
         "replicas": replicas,
-        "complete": !replicas.is_empty() && replicas.iter().all(|replica| replica.in_sync),
+        "retained": retained,
+        "complete": covers_replicas && retained.total == 0,
     })
 }

@@ -273,7 +273,16 @@ fn reencryption_keeps_resource_versions() {
 }
 
 #[test]
-fn staged_secret_is_reencrypted_and_decrypted() {
+fn secret_in_staged_backlog_is_reencrypted_and_decrypted() {
+    assert_staged_secret_survives_encryption(None);
+}
+
+#[test]
+fn secret_in_staged_adoption_is_reencrypted_and_decrypted() {
+    assert_staged_secret_survives_encryption(Some(0));
+}
+
+fn assert_staged_secret_survives_encryption(adoption_part: Option<u32>) {
     let keys = ring(&[&key_line()]);
     let key = keys.first().unwrap();
     let mut global = Machine::new(ClusterId(7));
@@ -285,7 +294,7 @@ fn staged_secret_is_reencrypted_and_decrypted() {
         upserts: global.snapshot().iter().map(|resource| (**resource).clone()).collect(),
         removed: Vec::new(),
         is_partial: true,
-        adoption_part: None,
+        adoption_part,
     };
     let mut zone = Snapshot::new(ClusterId(8));
     zone.stage(&part, 5);
@@ -302,6 +311,10 @@ fn staged_secret_is_reencrypted_and_decrypted() {
     contents.staged = vec![stored.try_into().unwrap()];
     keys.decrypt_contents(&mut contents).unwrap();
     let mut restored = Snapshot::from(contents);
+
+    let adoption_part = adoption_part.map(|number| number + 1);
+    let last = SyncBatch { upserts: Vec::new(), is_partial: false, adoption_part, ..part };
+    restored.stage(&last, 8);
     restored.publish_staged(None, |_| true, 8);
     assert_eq!(plaintext(&restored, "a"), b"data");
 }

@@ -5,6 +5,7 @@ pub(super) mod insights;
 mod overview;
 mod policies;
 
+use higuma_api::query::RetainedResources;
 use higuma_model::{Key, Kind, Scope};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -119,25 +120,41 @@ async fn verify(client: &Client, args: &InspectArgs) -> Result<(), Failure> {
     let report = require_global(client.send(&request).await)?.body;
     let gaps = unverified_replicas(&report);
     let subject = if gaps.is_empty() { "zone" } else { "the leader of zone" };
-    let (compared, differing) = (&report["compared"], report["differing"].as_u64());
+    let compared = &report["compared"];
+    let differing = report["differing"].as_u64();
+
+    // An older release retains nothing, and omits the field.
+    let retained: RetainedResources =
+        serde_json::from_value(report["retained"].clone()).unwrap_or_default();
+
     print(match (differing, report["first"].as_str()) {
         _ if args.output != Format::Table => output::value(&report, args.output)?,
         (Some(differing @ 1..), Some(first)) => format!(
             "{subject} {zone} differed in {differing} of {compared} resources, which were \
              resent\nfirst difference: {first}"
         ),
+        _ if retained.total > 0 => {
+            format!("{subject} {zone} has all {compared} resources of the global control plane")
+        }
         _ => format!(
             "{subject} {zone} is in sync with the global control plane: {compared} resources"
         ),
     })?;
-    if gaps.is_empty() {
+
+    let mut problems = Vec::new();
+    if !gaps.is_empty() {
+        problems.push(format!(
+            "zone {zone} is not fully verified: {}. Run `higuma cluster status` against the zone",
+            gaps.join("; ")
+        ));
+    }
+    if let Some(description) = retained.describe(zone) {
+        problems.push(format!("{description}; {}", RetainedResources::remedy(zone)));
+    }
+    if problems.is_empty() {
         return Ok(());
     }
-    let text = format!(
-        "zone {zone} is not fully verified: {}. Run `higuma cluster status` against the zone",
-        gaps.join("; ")
-    );
-    Err(Failure::new(Exit::Unconfirmed, text))
+    Err(Failure::new(Exit::Unconfirmed, problems.join("\n")))
 }
 
 /// Describes each replica that a verification does not cover.

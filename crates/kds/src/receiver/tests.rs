@@ -97,6 +97,22 @@ fn resume_sends_only_changes_and_removals() {
 }
 
 #[test]
+fn owner_cannot_mark_its_resource_as_retained() {
+    let mut global = global();
+    let north = Owner::zone("north");
+    global.put(Kind::ZoneIngress, "north-1", north.clone(), Audience::AllExcept(north));
+    let ingress = key(Kind::ZoneIngress, "north-1");
+    global.change(|state| {
+        let mut forged = higuma_model::Resource::clone(state.get(&ingress).unwrap());
+        forged.labels.insert(higuma_model::labels::RETAINED.into(), "true".into());
+        state.put(Arc::new(forged));
+    });
+
+    let zone = synced(&global);
+    assert!(!crate::adoption::is_retained(zone.get(&ingress).unwrap()));
+}
+
+#[test]
 fn position_within_backlog_is_not_caught_up() {
     let mut global = global();
     let mut link = Link::open(&global, synced(&global));

@@ -116,6 +116,40 @@ async fn check_passes_after_restore_without_any_change() -> Result<()> {
     lab.finish()
 }
 
+#[tokio::test]
+async fn ingress_deleted_before_restore_is_reported_until_pruned() -> Result<()> {
+    let topology = two_zones(3).ingress("west").spare().manifests(&[&mesh("default")]);
+    let lab = Lab::loopback(topology).await?;
+    let east_ingresses = || lab.cli_at("east", "get zone-ingresses");
+    lab.cli("wait --for zones").ok().await?;
+    lab.cli("backup saved").ok().await?;
+    lab.start("ingress-west").await?;
+    eventually("east has the ingress", || east_ingresses().prints("ingress-west")).await?;
+
+    // The restored global never hears of the ingress, so it cannot tell east to remove it.
+    wipe(&lab, "global").await?;
+    lab.kill("ingress-west").await?;
+    lab.cli_at("west", "delete zone-ingress ingress-west").ok().await?;
+    recover(&lab, "restore saved")?.ok().await?;
+    lab.start("global").await?;
+
+    let retained = "ZoneIngress ingress-west of zone west";
+    eventually("check warns", || lab.cli("check").prints(retained)).await?;
+    lab.cli_at("east", "check").prints(retained).await?;
+    let verified = lab.cli("inspect zone east --verify").fails(6, retained).await?;
+    verified.assert_stderr("higuma zone adopt east --prune");
+    assert_omits(&verified.stdout, "in sync");
+    east_ingresses().prints("ingress-west").await?;
+
+    let prune = || lab.cli_at("east", "zone adopt east --prune --yes");
+    eventually("east is pruned", || prune().prints("- removed")).await?;
+    assert_omits(&east_ingresses().ok().await?.stdout, "ingress-west");
+    eventually("east is verified", || lab.cli("inspect zone east --verify").prints("in sync"))
+        .await?;
+    assert_omits(&eventually("check passes", || lab.cli("check").ok()).await?.stdout, retained);
+    lab.finish()
+}
+
 /// Writes policies that are together larger than a transaction may be.
 async fn write_large_policies(lab: &Lab) -> Result<()> {
     for number in 0..80 {
