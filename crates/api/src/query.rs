@@ -380,7 +380,9 @@ impl RetainedResources {
 
     /// Tells an operator how to remove the resources that `zone` retains.
     pub fn remedy(zone: &str) -> String {
-        format!("when all zones are online, run `higuma zone adopt {zone} --prune` in the zone")
+        format!(
+            "when all enabled zones are online, run `higuma zone adopt {zone} --prune` in the zone"
+        )
     }
 }
 

@@ -4,13 +4,14 @@
 //! Resources owned by the global are replaced by its list, including removals. The global is not
 //! authoritative for resources owned by *other zones*, so the zone retains those and never
 //! downgrades them. They carry a label until their owners resend them through that global, and
-//! until then only an explicit removal or pruning deletes them.
+//! until then only an explicit removal, pruning or a [restriction](crate::restriction) deletes them.
 
 use std::sync::Arc;
 
 use higuma_model::{ClusterVersion, Key, Owner, Resource, Snapshot, labels};
 
 use crate::batch::{Batch, Position, Verdict};
+use crate::restriction::{Effect, Restrictions};
 use crate::wire::Direction;
 
 /// Size at which an adoption starts another part. It is small enough for a slow link between the
@@ -94,12 +95,19 @@ pub struct AdoptionPlan {
     /// Resources to write: `added`, `changed`, newly `retained`, and those that differ only in
     /// version.
     upserts: Vec<Resource>,
+    /// Whether a restriction removes or changes a resource that would otherwise be retained.
+    is_restricted: bool,
 }
 
 impl AdoptionPlan {
     /// Builds a plan from a preview batch. Returns `None` if the zone has never synced, because it
     /// then accepts the first global automatically.
-    pub(crate) fn new(batch: Batch, local: &Snapshot, foreign: ForeignResources) -> Option<Self> {
+    pub(crate) fn new(
+        batch: Batch,
+        restrictions: &Restrictions,
+        local: &Snapshot,
+        foreign: ForeignResources,
+    ) -> Option<Self> {
         let mut plan = Self {
             position: batch.position,
             foreign,
@@ -110,13 +118,14 @@ impl AdoptionPlan {
             retained: Vec::new(),
             rejected: batch.rejected,
             upserts: Vec::new(),
+            is_restricted: false,
         };
         for resource in batch.upserts {
-            plan.add_upsert(resource, local);
+            plan.add_upsert(resource, restrictions, local);
         }
         for existing in batch.removed.iter().filter_map(|key| local.get(key)) {
             if foreign == ForeignResources::Retain && existing.owner != Owner::Global {
-                plan.retain(existing);
+                plan.retain(existing, restrictions);
             } else {
                 plan.removed.push(ResourceRef::new(existing));
             }
@@ -124,23 +133,39 @@ impl AdoptionPlan {
         Some(plan)
     }
 
-    fn retain(&mut self, existing: &Resource) {
-        self.retained.push(ResourceRef::new(existing));
-        if !is_retained(existing) {
-            let mut labeled = existing.clone();
-            labeled.labels.insert(labels::RETAINED.into(), "true".into());
-            self.upserts.push(labeled);
+    fn retain(&mut self, existing: &Resource, restrictions: &Restrictions) {
+        let effect = restrictions.effect_on(existing);
+        self.is_restricted |= effect.is_some();
+
+        let mut kept = match effect {
+            Some(Effect::Remove) => {
+                self.removed.push(ResourceRef::new(existing));
+                return;
+            }
+            Some(Effect::Replace(filtered)) => {
+                self.changed.push(ResourceRef::new(existing));
+                *filtered
+            }
+            None => {
+                self.retained.push(ResourceRef::new(existing));
+                existing.clone()
+            }
+        };
+
+        kept.labels.insert(labels::RETAINED.into(), "true".into());
+        if kept != *existing {
+            self.upserts.push(kept);
         }
     }
 
-    fn add_upsert(&mut self, resource: Resource, local: &Snapshot) {
+    fn add_upsert(&mut self, resource: Resource, restrictions: &Restrictions, local: &Snapshot) {
         let Some(existing) = local.get(&resource.key) else {
             self.added.push(ResourceRef::new(&resource));
             self.upserts.push(resource);
             return;
         };
         if self.foreign == ForeignResources::Retain && is_older_copy(&resource, existing) {
-            self.retain(existing);
+            self.retain(existing, restrictions);
             return;
         }
         if **existing == (Resource { modified_at: existing.modified_at, ..resource.clone() }) {
@@ -163,10 +188,12 @@ impl AdoptionPlan {
             && self.position.version < self.replaces.version
     }
 
-    /// Returns whether the plan rejects nothing and changes only zone-owned resources.
+    /// Returns whether the plan rejects and restricts nothing, and changes only zone-owned resources.
     pub(crate) fn preserves_policies(&self) -> bool {
         let mut affected = self.added.iter().chain(&self.changed).chain(&self.removed);
-        self.rejected.is_empty() && affected.all(|resource| resource.owner != Owner::Global)
+        self.rejected.is_empty()
+            && !self.is_restricted
+            && affected.all(|resource| resource.owner != Owner::Global)
     }
 
     /// Returns the batches that apply the plan. The last one makes all changes visible at once.

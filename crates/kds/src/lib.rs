@@ -20,6 +20,7 @@ mod messages;
 mod mutant;
 mod query;
 mod receiver;
+mod restriction;
 mod sender;
 mod server;
 #[cfg(feature = "simulation")]

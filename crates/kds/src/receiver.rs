@@ -17,6 +17,7 @@ use crate::batch::{Batch, Position, Verdict};
 use crate::messages::{self, FENCED, PARTIALLY_APPLIED, Request, Response};
 use crate::proto::higuma::Commit;
 use crate::proto::higuma::commit::{ResumeMode, Step as CommitStep};
+use crate::restriction::Restrictions;
 use crate::server::MAX_MESSAGE_BYTES;
 use crate::wire::Direction;
 pub use fence::Fence;
@@ -24,6 +25,9 @@ pub(crate) use staging::{PruneMode, StagedBatch, ValidatedBatch, inventory};
 
 /// Maximum size of the inventory in a subscription. A kind that exceeds it is resent in full.
 const MAX_INVENTORY_BYTES: usize = MAX_MESSAGE_BYTES / 2;
+
+/// Maximum size of a zone's commit, whose repeated fields take far more memory once decoded.
+const MAX_ZONE_COMMIT_BYTES: usize = 64 << 10;
 
 /// The receiving side of a KDS stream.
 #[derive(Debug)]
@@ -41,6 +45,8 @@ pub struct Receiver {
     is_incomplete: bool,
     staged: StagedBatch,
     pending: Option<PendingBatch>,
+    /// The restrictions that a preview has received.
+    restrictions: Restrictions,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -105,6 +111,7 @@ impl Receiver {
             is_incomplete: false,
             staged: StagedBatch::default(),
             pending: None,
+            restrictions: Restrictions::default(),
         }
     }
 
@@ -145,6 +152,10 @@ impl Receiver {
         &self.sender_kinds
     }
 
+    pub(crate) fn previewed_restrictions(&self) -> &Restrictions {
+        &self.restrictions
+    }
+
     pub fn position(&self) -> Option<Position> {
         self.position
     }
@@ -175,6 +186,10 @@ impl Receiver {
             self.staged.add(response)?;
             return Ok(vec![Action::reply(ack)]);
         }
+        if self.direction.sender().is_some() && response.encoded_len() > MAX_ZONE_COMMIT_BYTES {
+            return Err(ReceiveError::Protocol("commit is too large"));
+        }
+
         let malformed = ReceiveError::Protocol("malformed commit");
         let commit = messages::decode_commit(&response).ok_or_else(|| malformed.clone())?;
         let at = commit.position().ok_or(malformed)?;
@@ -252,7 +267,7 @@ impl Receiver {
             ResumeMode::List => self.prune_mode,
             _ => PruneMode::Never,
         };
-        let validated = staged.validate(&self.direction, local, prune_mode);
+        let mut validated = staged.validate(&self.direction, local, prune_mode);
         if handshake.mode == ResumeMode::Inventory {
             let received = self.direction.received(local);
             if let Some(fence) = fence::mass_removal(&self.direction, &validated.removed, &received)
@@ -260,9 +275,22 @@ impl Receiver {
                 return Ok(self.fence(fence, &nonce));
             }
         }
+        self.restrict(commit, &mut validated, local);
         self.handshake = Some(Handshake { mode: ResumeMode::Resume, ..handshake });
         self.is_incomplete = commit.part || commit.backlog;
         Ok(vec![self.apply(validated, at, nonce, local)])
+    }
+
+    /// Applies the commit's restrictions to the batch. A preview leaves them to the adoption plan.
+    fn restrict(&mut self, commit: &Commit, batch: &mut ValidatedBatch, local: &Snapshot) {
+        let Direction::ToZone(zone) = &self.direction else { return };
+        if self.prune_mode == PruneMode::Always {
+            self.restrictions.extend(&commit.restrictions);
+        } else if !commit.restrictions.is_empty() {
+            let mut restrictions = Restrictions::default();
+            restrictions.extend(&commit.restrictions);
+            batch.restrict_retained(zone, &restrictions, &self.direction.received(local));
+        }
     }
 
     /// Returns the action that writes `validated` with the position `at`.

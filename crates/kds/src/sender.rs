@@ -20,13 +20,14 @@ mod state;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use higuma_model::{Kind, Snapshot};
+use higuma_model::{Changes, Kind, Snapshot};
 use prost::Message;
 
 use crate::batch::{MAX_BATCH_BYTES, Position, epoch_at, position_at, position_of};
 use crate::messages::{self, FENCED, Request, Response};
-use crate::proto::higuma::Commit;
 use crate::proto::higuma::commit::{ResumeMode, Step};
+use crate::proto::higuma::{Commit, ZoneRestriction};
+use crate::restriction;
 use crate::wire::Direction;
 use comparison::Comparison;
 pub use comparison::ComparisonResult;
@@ -65,6 +66,8 @@ pub struct Sender {
     /// The rest of a diff that needs several batches. It precedes newer changes, because a resource
     /// that changes often would otherwise keep moving to the end of the queue.
     backlog: Option<PendingDiff>,
+    /// The restrictions to send with the next batch.
+    restrictions: Vec<ZoneRestriction>,
     comparison: Comparison,
     last_nonce: u64,
     rejections: Rejections,
@@ -89,6 +92,7 @@ impl Sender {
             inventory: Inventory::default(),
             phase: Phase::Deciding,
             backlog: None,
+            restrictions: Vec::new(),
             comparison: Comparison::None,
             last_nonce: 0,
             rejections: Rejections::default(),
@@ -292,7 +296,8 @@ impl Sender {
         // A comparison at the latest version must not advance the position.
         let before = from.saturating_sub(u64::from(self.comparison.is_in_progress()));
         let diff = self.scope().inventory_diff(&self.snapshot, inventory, before);
-        self.record_comparison(&diff);
+        self.record_comparison(&diff, from);
+        self.queue_all_restrictions();
         let (state, listed) = (self.snapshot.clone(), self.snapshot.version());
         self.batch(PendingDiff { from, diff, state, listed })
     }
@@ -302,6 +307,7 @@ impl Sender {
             return Ok(vec![self.request_inventory(from)]);
         };
         let diff = self.scope().remaining_diff(&self.snapshot, (from, listed), &changes);
+        self.queue_restrictions(&changes);
         self.batch(PendingDiff { from, diff, state: self.snapshot.clone(), listed })
     }
 
@@ -313,6 +319,20 @@ impl Sender {
                 Ok(Vec::new())
             }
         }
+    }
+
+    fn queue_restrictions(&mut self, changes: &Changes) {
+        if matches!(self.direction, Direction::ToZone(_)) {
+            self.restrictions = restriction::imposed_by(changes);
+        }
+    }
+
+    /// Queues the restrictions of all zones, and of the deleted ones that still have a tombstone.
+    fn queue_all_restrictions(&mut self) {
+        let recent = self.snapshot.changes_since(self.snapshot.horizon());
+        let removed = recent.map(|changes| changes.removed).unwrap_or_default();
+        let upserts = self.snapshot.of_kind(Kind::Zone).cloned().collect();
+        self.queue_restrictions(&Changes { upserts, removed });
     }
 
     fn scope(&self) -> Scope<'_> {
@@ -358,6 +378,7 @@ impl Sender {
         };
         let state = self.snapshot.clone();
         if self.direction.forces_batch(&changes) || !diff.is_empty() {
+            self.queue_restrictions(&changes);
             return self.batch(PendingDiff { from: at, diff, state, listed: 0 });
         }
         let mark = Commit::at(position_of(&state), Step::Mark);
@@ -395,6 +416,7 @@ impl Sender {
         (commit.from, commit.entries) = (from, entries);
         commit.part = matches!(next, Phase::MidVersion(_));
         commit.backlog = has_backlog;
+        commit.restrictions = std::mem::take(&mut self.restrictions);
         let commit = self.send_commit(&commit, Some(batch_bytes), next);
         Ok(responses.into_iter().chain([commit]).collect())
     }

@@ -8,7 +8,7 @@ mod ingress;
 mod rules;
 
 pub(crate) use entry::{decode, encode, encode_for_owner};
-pub(crate) use ingress::filter_ingress;
+pub(crate) use ingress::{filter_ingress, retain_allowed_services};
 pub use rules::{Direction, MAX_NAME_BYTES, NameError, entry_name, split_entry_name};
 
 #[cfg(test)]

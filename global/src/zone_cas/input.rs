@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use higuma_model::spec::Zone;
 use higuma_model::{Delta, Key, Kind, Resource, Snapshot, ZoneRevocations};
 
 /// The planner's only access to the state.
@@ -58,6 +59,17 @@ impl<'a> Input<'a> {
     /// Returns all resources of a global-scoped kind, with their names.
     pub(super) fn all(&self, kind: Kind) -> Vec<(&'a str, &'a Arc<Resource>)> {
         self.with_prefix(&Key::new(kind, "", ""))
+    }
+
+    /// Returns a zone's settings, which are the defaults if it does not exist.
+    pub(super) fn zone(&self, name: &str) -> Zone {
+        self.reads.borrow_mut().keys.insert(Key::new(Kind::Zone, "", name));
+        self.state.zone(name)
+    }
+
+    /// Returns the version of the state from which this cluster was restored, if it was.
+    pub(super) fn restored_version(&self) -> Option<u64> {
+        self.state.predecessors().next_back().map(|predecessor| predecessor.version)
     }
 
     /// Returns the number of times `zone` was revoked.

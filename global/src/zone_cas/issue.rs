@@ -10,6 +10,7 @@ use higuma_model::{
 use higuma_serve::pki::{Authority, CertParseError, PkiError, revocation_lists};
 
 use super::CA_VALIDITY;
+use super::input::Input;
 use super::ledger::Ledger;
 use super::plan::{AFTER_REVOCATIONS, MAX_CAS, Plan, Root};
 use crate::zones::{compare_and_swap, now, random, unchanged_check};
@@ -44,7 +45,8 @@ pub(super) fn transaction(
     plan: &Plan,
 ) -> Result<Transaction, IssueError> {
     let Root { mesh, backend } = root;
-    let (mut spares, mut ledger) = (spares(state, root)?, plan.ledger.clone());
+    let mut spares = assignable_spares(state, root)?;
+    let mut ledger = plan.ledger.clone();
     let mut issued = Vec::new();
     for grant in &plan.new {
         let ca = match spares.pop_front() {
@@ -103,7 +105,7 @@ fn build_crls<'a>(
     new: impl Iterator<Item = &'a Authority>,
     previous: &str,
 ) -> Result<String, IssueError> {
-    let Ledger { issued, revoked, .. } = &plan.ledger;
+    let revoked = &plan.ledger.revoked;
     let mut lists = plan.authority.sign_crl(&Vec::from_iter(revoked.iter().cloned()))?;
     for ca in plan.current.values().map(|ca| &ca.authority).chain(new) {
         lists.push_str(&ca.sign_crl(&[])?);
@@ -113,7 +115,7 @@ fn build_crls<'a>(
     for list in revocation_lists(previous).filter(|list| !written.contains(&list.issuer)) {
         // A CA that was rotated before the ledger existed may belong to any zone. After the first
         // revocation, omit its list so that Envoy rejects it.
-        let is_recorded = issued.iter().any(|ca| ca.subject == list.issuer);
+        let is_recorded = plan.ledger.is_valid(&list.issuer);
         if is_recorded || (revoked.is_empty() && list.this_update > since) {
             lists.push_str(list.pem);
         }
@@ -121,15 +123,11 @@ fn build_crls<'a>(
     Ok(lists)
 }
 
-/// Returns the unassigned CAs, ignoring those signed by a previous root.
-fn spares(state: &Snapshot, root: &Root) -> Result<VecDeque<Authority>, IssueError> {
-    let signer = state.get(&ca_certificate_key(&root.mesh, &root.backend));
-    let stored = state.get(&ca_spares_key(&root.mesh, &root.backend));
-    let stored = stored.filter(|stored| {
-        signer.is_some_and(|certificate| certificate.modified_at < stored.modified_at)
-    });
-    let bundles = stored.and_then(|stored| secret_text(&stored.spec)).unwrap_or_default();
-    Ok(Authority::from_bundles(bundles)?.into())
+/// Returns the spare CAs, unless they predate a restore: those may have been assigned since.
+fn assignable_spares(state: &Snapshot, root: &Root) -> Result<VecDeque<Authority>, IssueError> {
+    let input = Input::new(state);
+    let first_version = input.restored_version().map_or(0, |restored| restored + 1);
+    Ok(root.spares(&input, first_version..)?.into())
 }
 
 /// Returns a readable, unique subject name. Envoy matches revocation lists to CAs by this name.
@@ -138,11 +136,7 @@ fn subject_name(root: &Root) -> String {
 }
 
 fn text<'a>(state: &'a Snapshot, key: &Key) -> Option<&'a str> {
-    secret_text(&state.get(key)?.spec)
-}
-
-fn secret_text(spec: &Spec) -> Option<&str> {
-    match spec {
+    match &state.get(key)?.spec {
         Spec::Secret(secret) => std::str::from_utf8(&secret.bytes).ok(),
         Spec::Json(_) => None,
     }

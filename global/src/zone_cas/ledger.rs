@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::input::Input;
 use super::issue::IssueError;
+use super::lost::LostCas;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -22,6 +23,8 @@ pub(super) struct Ledger {
     pub(super) revoked: BTreeSet<Vec<u8>>,
     /// Zones to which an earlier version sent the root key itself.
     pub(super) key_holders: BTreeSet<String>,
+    #[serde(skip_serializing_if = "LostCas::is_empty")]
+    pub(super) lost: LostCas,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,10 +82,15 @@ impl Ledger {
         if let Some(known) = self.issued.iter_mut().find(|known| known.serial == serial) {
             known.expires = expires;
         } else {
-            let subject = revocation_lists(&ca.sign_crl(&[])?).map(|list| list.issuer).collect();
-            self.issued.push(IssuedCa { serial, subject, expires, grant });
+            self.issued.push(IssuedCa { serial, subject: subject_of(ca)?, expires, grant });
         }
         Ok(())
+    }
+
+    /// Returns whether the CA with this distinguished name is recorded and not revoked.
+    pub(super) fn is_valid(&self, subject: &str) -> bool {
+        self.issued.iter().any(|ca| ca.subject == subject)
+            || self.lost.spares.iter().any(|spare| spare.subject == subject)
     }
 
     /// Revokes the CAs whose grant is no longer current.
@@ -99,4 +107,9 @@ impl Ledger {
         let spec = Spec::Secret(SecretBytes::plain(&serde_json::to_vec(self)?));
         Ok(Draft { key, labels: Labels::new(), audience: Audience::None, spec, status: None })
     }
+}
+
+/// Returns a CA's distinguished name, as it appears in its own revocation list.
+pub(super) fn subject_of(ca: &Authority) -> Result<String, IssueError> {
+    Ok(revocation_lists(&ca.sign_crl(&[])?).map(|list| list.issuer).collect())
 }

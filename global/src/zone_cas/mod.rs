@@ -11,6 +11,7 @@
 mod input;
 mod issue;
 mod ledger;
+mod lost;
 mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,18 +1,20 @@
 //! Planning of the zone CAs to issue, renew and revoke under one root.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use higuma_model::spec::{Identities, Mesh};
 use higuma_model::{
     Audience, Key, Kind, Resource, Timestamp, ca_certificate_key, ca_private_key_key,
-    ca_revocations_key, zone_ca_key,
+    ca_revocations_key, ca_spares_key, zone_ca_key,
 };
 use higuma_serve::pki::{Authority, CLOCK_SKEW, CertInfo, revocation_lists};
 
 use super::input::Input;
 use super::issue::IssueError;
 use super::ledger::{Grant, Ledger};
+use super::lost;
 
 /// Zone CA label that holds the zone's revocation count at issuance. Versions without a ledger rely
 /// on it.
@@ -53,6 +55,24 @@ impl Root {
         let [certificate, key] = [ca_certificate_key, ca_private_key_key]
             .map(|key| input.text(&key(&self.mesh, &self.backend)).unwrap_or_default());
         Ok(Authority::from_pem(certificate, key)?)
+    }
+
+    /// Returns the spare CAs if they were stored at one of the `versions`, and signed by this root.
+    pub(super) fn spares(
+        &self,
+        input: &Input<'_>,
+        versions: impl RangeBounds<u64>,
+    ) -> Result<Vec<Authority>, IssueError> {
+        let key = ca_spares_key(&self.mesh, &self.backend);
+        let signer = input.get(&ca_certificate_key(&self.mesh, &self.backend));
+        if let Some(signer) = signer
+            && let Some(stored) = input.get(&key)
+            && signer.modified_at < stored.modified_at
+            && versions.contains(&stored.modified_at)
+        {
+            return Ok(Authority::from_bundles(input.text(&key).unwrap_or_default())?);
+        }
+        Ok(Vec::new())
     }
 
     pub(super) fn is_listed(&self, input: &Input<'_>) -> bool {
@@ -121,6 +141,7 @@ pub(super) fn plan(
     ledger.revoked.extend(published.iter().cloned());
     let mut current = stored_cas(input, root, &mut ledger)?;
     ledger.revoke_outdated(input);
+    lost::reconcile(input, root, &stored, &mut ledger)?;
     let expired = now.0 / 1000 - CLOCK_SKEW.as_secs().cast_signed();
     ledger.issued.retain(|ca| ca.expires > expired);
     let revoke = current.iter().filter(|(_, ca)| ledger.revoked.contains(&ca.serial));
@@ -140,7 +161,8 @@ pub(super) fn plan(
     // Once Envoy has any list, it needs one for every root that it trusts.
     let mut sent = input.with_prefix(&ca_revocations_key(mesh, ""));
     sent.retain(|(_, lists)| lists.audience == Audience::AllZones);
-    let send = !sent.is_empty() || !plan.ledger.revoked.is_empty();
+    let send =
+        !sent.is_empty() || !plan.ledger.revoked.is_empty() || plan.ledger.lost.were_revoked();
     let unsent = send && !sent.iter().any(|(name, _)| name == backend);
     let revoked = &plan.ledger.revoked;
     if unsent || !plan.new.is_empty() || *revoked != published || *revoked != stored.revoked {

@@ -249,7 +249,8 @@ impl Previewer {
                         };
                         let reply = receiver.applied();
                         if receiver.is_caught_up() {
-                            let plan = AdoptionPlan::new(batch, &local, foreign);
+                            let restrictions = receiver.previewed_restrictions();
+                            let plan = AdoptionPlan::new(batch, restrictions, &local, foreign);
                             return plan.ok_or_else(|| "no sync position available".to_owned());
                         }
                         merged = Some(batch);

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use higuma_model::{Audience, ClusterId, Key, Kind, Owner, Resource, SyncBatch};
+use higuma_model::spec::ZoneIngress;
+use higuma_model::{Audience, ClusterId, Key, Kind, Owner, Resource, Spec, SyncBatch};
 use tokio::task::JoinSet;
 
 use super::large_batches::long_names;
@@ -258,6 +259,83 @@ async fn older_copy_does_not_replace_retained_resource() {
 
     store.put(Kind::ZoneIngress, NORTH, north, audience);
     west.wait_until("the owner's update", |zone| !is_retained(&ingress(zone))).await;
+}
+
+/// Changes to the Zone north that keep other zones from using its services in mesh default.
+const RESTRICTIONS: [fn(&mut History); 3] = [
+    |global| global.zone("north", r#"{"enabled":false}"#),
+    |global| global.zone("north", r#"{"meshes":["other"]}"#),
+    |global| {
+        global.zone("north", "{}");
+        global.delete(Kind::Zone, "north");
+    },
+];
+
+/// Returns a zone that has an ingress of north which `backup` lacks.
+async fn zone_with_lost_ingress(backup: &History) -> Arc<Store> {
+    let mut lost = backup.clone();
+    let north = Owner::zone("north");
+    lost.put(Kind::ZoneIngress, NORTH, north.clone(), Audience::AllExcept(north));
+    lost.change(|state| {
+        let mut ingress = Resource::clone(state.get(&key(Kind::ZoneIngress, NORTH)).unwrap());
+        let spec = r#"{"availableServices":[{"mesh":"default","tags":{"kuma.io/service":"web"}}]}"#;
+        ingress.spec = Spec::Json(spec.into());
+        state.put(Arc::new(ingress));
+    });
+
+    let west = synced_zone(&lost).await;
+    assert!(routes_to_north(&west.state.borrow()));
+    west
+}
+
+fn routes_to_north(zone: &Snapshot) -> bool {
+    let Some(ingress) = zone.get(&key(Kind::ZoneIngress, NORTH)) else { return false };
+    !ingress.decode::<ZoneIngress>().unwrap().available_services.is_empty()
+}
+
+#[tokio::test]
+async fn restriction_applies_to_retained_ingress() {
+    for restrict in RESTRICTIONS {
+        let backup = global();
+        let west = zone_with_lost_ingress(&backup).await;
+        let mut tasks = JoinSet::new();
+        let (store, _) = Store::new(Arc::new(backup.latest().to_successor(ClusterId(4))));
+        let node = Node::serve(&store, ANY_PORT).await;
+        wait_synced(&start(&mut tasks, &west, &node, None)).await;
+        assert!(routes_to_north(&west.state.borrow()));
+
+        let mut restored = History::from_state(store.state.borrow().clone());
+        restrict(&mut restored);
+        let version = restored.latest().version();
+        store.state.send_replace(restored.latest());
+
+        let has_version = |zone: &Snapshot| zone.upstream().unwrap().version == version;
+        west.wait_until("the restriction", has_version).await;
+        assert!(!routes_to_north(&west.state.borrow()));
+    }
+}
+
+#[tokio::test]
+async fn adoption_applies_earlier_restriction_only_on_request() {
+    for restrict in RESTRICTIONS {
+        let backup = global();
+        let west = zone_with_lost_ingress(&backup).await;
+        let successor = backup.latest().to_successor(ClusterId(4));
+        let mut restored = History::from_state(Arc::new(successor));
+        restrict(&mut restored);
+
+        let mut tasks = JoinSet::new();
+        let (store, _) = Store::new(restored.latest());
+        let node = Node::serve(&store, ANY_PORT).await;
+        let adoption = start(&mut tasks, &west, &node, None);
+        wait_fenced(&adoption).await;
+        assert!(routes_to_north(&west.state.borrow()));
+
+        let plan = adoption.preview(Retain).await.unwrap();
+        assert_eq!([names(&plan.removed), names(&plan.changed)].concat(), [NORTH]);
+        adoption.adopt(plan.position, plan.foreign).await.unwrap();
+        assert!(!routes_to_north(&west.state.borrow()));
+    }
 }
 
 #[tokio::test]

@@ -1,15 +1,17 @@
 //! Staging and validation of incoming batches.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 
 use envoy_types::pb::envoy::service::discovery::v3::Resource as Entry;
 use higuma_model::{Key, Kind, Resource, Snapshot, digest, labels};
 use prost::Message;
 
 use super::ReceiveError;
-use crate::adoption::{is_older_copy, is_retained};
+use crate::adoption::{is_older_copy, is_retained, retained_resources};
 use crate::batch::{MAX_BATCH_BYTES, MAX_REASON_CHARS, Verdict};
 use crate::messages::{self, Request, Response};
+use crate::restriction::{Effect, Restrictions};
 use crate::wire::{self, Direction, split_entry_name};
 
 /// Maximum staged size before the stream is aborted: a full batch plus framing.
@@ -149,6 +151,28 @@ impl StagedBatch {
 }
 
 impl ValidatedBatch {
+    /// Adds the effects of `restrictions` on the retained resources that the batch does not change.
+    pub(super) fn restrict_retained(
+        &mut self,
+        zone: &Arc<str>,
+        restrictions: &Restrictions,
+        local: &Snapshot,
+    ) {
+        let mut changed: BTreeSet<Key> = self.removed.iter().cloned().collect();
+        changed.extend(self.upserts.iter().map(|resource| resource.key.clone()));
+
+        for resource in retained_resources(zone, local) {
+            if changed.contains(&resource.key) {
+                continue;
+            }
+            match restrictions.effect_on(resource) {
+                Some(Effect::Remove) => self.removed.push(resource.key.clone()),
+                Some(Effect::Replace(filtered)) => self.upserts.push(*filtered),
+                None => {}
+            }
+        }
+    }
+
     fn reject(&mut self, type_name: &str, entry: &Entry, reason: &str) {
         let (name, mesh) = entry.name.rsplit_once('.').unwrap_or((&entry.name, ""));
         let truncate = |text: &str| text.chars().take(MAX_REASON_CHARS).collect::<String>();

@@ -113,6 +113,34 @@ fn owner_cannot_mark_its_resource_as_retained() {
 }
 
 #[test]
+fn changes_during_comparison_are_not_differences() {
+    let mut global = global();
+    let mut link = Link::open(&global, synced(&global));
+    link.settle().unwrap();
+
+    link.sender.compare();
+    global.policy("b");
+    global.delete(Kind::TrafficPermission, "a");
+    link.sender.update(global.latest()).unwrap();
+    link.settle().unwrap();
+
+    assert_eq!(link.sender.take_comparison().unwrap().differing, 0);
+    assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &global.latest()));
+}
+
+#[test]
+fn global_rejects_large_commit() {
+    let direction = Direction::ToGlobal("west".into());
+    let position = crate::batch::position_of(&global().latest());
+    let restrictions = vec![Default::default(); MAX_ZONE_COMMIT_BYTES];
+    let commit = Commit { restrictions, ..Commit::at(position, CommitStep::Opening) };
+    let response = messages::commit_response(&direction, &commit, "1".to_owned());
+
+    let result = Receiver::new(direction, None, None).receive(response, &fresh());
+    assert_eq!(result, Err(ReceiveError::Protocol("commit is too large")));
+}
+
+#[test]
 fn position_within_backlog_is_not_caught_up() {
     let mut global = global();
     let mut link = Link::open(&global, synced(&global));

@@ -58,14 +58,22 @@ impl Sender {
         }
     }
 
-    /// Records the result if a comparison is in progress.
-    pub(super) fn record_comparison(&mut self, diff: &Diff) {
-        if self.comparison.is_in_progress() {
-            self.comparison = Comparison::Done(ComparisonResult {
-                resources: self.scope().count(&self.snapshot),
-                differing: diff.len(),
-                first: diff.first(),
-            });
+    /// Records the result if a comparison is in progress. The receiver took its inventory at version
+    /// `at`, so later changes are not differences.
+    pub(super) fn record_comparison(&mut self, diff: &Diff, at: u64) {
+        if !self.comparison.is_in_progress() {
+            return;
         }
+
+        let later = match self.snapshot.changes_since(at) {
+            Ok(changes) => self.scope().incremental_diff(&self.snapshot, &changes, None),
+            Err(_) => Diff::default(),
+        };
+        let differences = diff.without(&later);
+        self.comparison = Comparison::Done(ComparisonResult {
+            resources: self.scope().count(&self.snapshot),
+            differing: differences.len(),
+            first: differences.first(),
+        });
     }
 }

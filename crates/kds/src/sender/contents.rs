@@ -36,10 +36,17 @@ pub(super) struct Contents {
 #[derive(Debug, Default)]
 pub(super) struct Diff(BTreeMap<u64, Vec<Item>>);
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 enum Item {
     Put(Arc<Resource>),
     Remove(Kind, String),
+}
+
+/// An [`Item`] without the contents of its resource.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum ItemId<'a> {
+    Put(&'a Key),
+    Remove(Kind, &'a str),
 }
 
 /// The part of a diff that did not fit in a batch.
@@ -207,6 +214,19 @@ impl Diff {
         self.0.values().map(Vec::len).sum()
     }
 
+    /// Returns the changes that `other` does not have.
+    pub(super) fn without(&self, other: &Self) -> Self {
+        let excluded: BTreeSet<ItemId<'_>> = other.0.values().flatten().map(Item::id).collect();
+
+        let mut rest = Self::default();
+        for (version, items) in &self.0 {
+            for item in items.iter().filter(|item| !excluded.contains(&item.id())) {
+                rest.0.entry(*version).or_default().push(item.clone());
+            }
+        }
+        rest
+    }
+
     /// Describes the first difference.
     pub(super) fn first(&self) -> Option<String> {
         let item = self.0.values().flatten().next()?;
@@ -256,6 +276,13 @@ impl Diff {
 }
 
 impl Item {
+    fn id(&self) -> ItemId<'_> {
+        match self {
+            Self::Put(resource) => ItemId::Put(&resource.key),
+            Self::Remove(kind, name) => ItemId::Remove(*kind, name),
+        }
+    }
+
     /// Orders a split version so that a Mesh is created before its resources and removed after
     /// them.
     fn sort_key(&self) -> (bool, i32) {

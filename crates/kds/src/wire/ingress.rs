@@ -16,7 +16,7 @@ pub(crate) fn filter_ingress(resource: &Arc<Resource>, state: &Snapshot) -> Arc<
 }
 
 /// Returns the ingress without services of disallowed meshes, or `None` if it is unchanged.
-fn retain_allowed_services(zone: &Zone, resource: &Resource) -> Option<Resource> {
+pub(crate) fn retain_allowed_services(zone: &Zone, resource: &Resource) -> Option<Resource> {
     if zone.meshes.is_empty() {
         return None;
     }

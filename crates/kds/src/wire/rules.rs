@@ -9,6 +9,8 @@ use higuma_model::{
     Snapshot, SyncScope, hashed_name,
 };
 
+use crate::restriction;
+
 /// Maximum name length. As in Kuma, this is the DNS name limit.
 pub const MAX_NAME_BYTES: usize = 253;
 
@@ -90,15 +92,16 @@ impl Direction {
             }
     }
 
-    /// Returns whether the changes may affect a zone indirectly: a Zone edit, or a removal, which
-    /// does not record its audience. These always produce a batch, even an empty one, so that the
-    /// zone confirms them in its report.
+    /// Returns whether the changes may affect a zone indirectly: a Zone edit, a restriction, or a
+    /// removal, which does not record its audience. These always produce a batch, even an empty one,
+    /// so that the zone confirms them in its report.
     pub fn forces_batch(&self, changes: &Changes) -> bool {
         let edits_zone = |resource: &Arc<Resource>| {
             resource.key.kind() == Kind::Zone && resource.modified != resource.created
         };
         matches!(self, Self::ToZone(_))
             && (changes.upserts.iter().any(edits_zone)
+                || !restriction::imposed_by(changes).is_empty()
                 || changes
                     .removed
                     .iter()

@@ -1,11 +1,13 @@
 use higuma_model::testing::{mesh, secret, snapshot, zone};
 use higuma_model::{
-    Owner, Snapshot, Spec, ca_certificate_key, ca_revocations_key, ca_spares_key, zone_ca_key,
+    ClusterId, Owner, Snapshot, Spec, ca_certificate_key, ca_revocations_key, ca_spares_key,
+    zone_ca_key,
 };
 use higuma_serve::pki::{Authority, CertInfo, revocation_lists};
 use higuma_store::preview;
 
 use super::super::issue;
+use super::super::ledger::subject_of;
 use super::*;
 
 /// A day in milliseconds.
@@ -52,6 +54,23 @@ impl World {
         let plan = plan(&Input::new(&self.0), &root(), goal, now).unwrap()?;
         self.0 = preview(&self.0, &issue::transaction(&self.0, &root(), &plan).unwrap()).unwrap();
         Some(plan)
+    }
+
+    /// Returns a new cluster that starts from the current state.
+    fn restore(&self) -> Self {
+        Self(self.0.to_successor(ClusterId(self.0.cluster().0 + 1)))
+    }
+
+    /// Returns whether Envoy accepts the CA in `bundle`, given the lists that zones receive.
+    fn trusts(&self, bundle: &str) -> bool {
+        let lists = self.0.get(&ca_revocations_key("shop", "ca-1"));
+        if !lists.is_some_and(|lists| lists.audience.includes("east")) {
+            return true;
+        }
+
+        let serial = CertInfo::from_pem(bundle).unwrap().serial;
+        let subject = subject_of(&Authority::from_bundle(bundle).unwrap()).unwrap();
+        self.issuers().contains(&subject) && !self.revoked().contains(&serial)
     }
 
     fn rotate(&mut self, zone: &str) {
@@ -294,4 +313,94 @@ fn distributes_crls_for_past_and_future_cas() {
         assert!(distributed.contains(&world.issuer(zone)), "{zone}");
     }
     assert_eq!(world.revoked().len(), 1, "revocations are permanent");
+}
+
+/// Connects west and rotates its CA until the spares are used up. Returns all CAs that it had.
+fn issue_many_to_west(world: &mut World) -> Vec<String> {
+    world.zone("west", "{}");
+    world.reconcile(&["west"]);
+
+    let mut bundles = Vec::new();
+    for _ in 0..6 {
+        bundles.push(world.bundle("west").unwrap());
+        world.rotate("west");
+    }
+    bundles
+}
+
+#[test]
+fn revocation_after_restore_covers_cas_issued_since_backup() {
+    struct Case {
+        /// The zones that connected before the backup.
+        connected: &'static [&'static str],
+        revoke: fn(&mut World),
+    }
+    let revoke: fn(&mut World) = |world| world.revoke("west");
+    let delete: fn(&mut World) = |world| drop(world.remove(&Key::new(Kind::Zone, "", "west")));
+    let exclude: fn(&mut World) = |world| world.zone("west", r#"{"meshes":["other"]}"#);
+
+    let mut cases = Vec::new();
+    for connected in [&[][..], &["east"], &["east", "west"]] {
+        cases.extend([revoke, delete, exclude].map(|revoke| Case { connected, revoke }));
+    }
+
+    for (number, case) in cases.iter().enumerate() {
+        let mut world = World::new(&[("east", "{}"), ("west", "{}")]);
+        world.reconcile(case.connected);
+        let mut restored = world.restore();
+        let lost = issue_many_to_west(&mut world);
+
+        restored.reconcile(&["east"]);
+        assert!(lost.iter().all(|ca| restored.trusts(ca)), "case {number}: nothing is revoked");
+
+        (case.revoke)(&mut restored);
+        restored.reconcile(&[]);
+        assert!(!lost.iter().any(|ca| restored.trusts(ca)), "case {number}");
+        assert!(restored.trusts(&restored.bundle("east").unwrap()), "case {number}");
+    }
+}
+
+#[test]
+fn revocation_after_restore_covers_unknown_zone() {
+    let mut world = World::new(&[("east", "{}")]);
+    world.reconcile(&["east"]);
+    let mut restored = world.restore();
+    let lost = issue_many_to_west(&mut world);
+
+    restored.revoke("west");
+    restored.reconcile(&[]);
+    assert!(!lost.iter().any(|ca| restored.trusts(ca)));
+
+    // Each restore loses other CAs.
+    let mut restored_again = restored.restore();
+    let lost = issue_many_to_west(&mut restored);
+    restored_again.reconcile(&[]);
+    assert!(restored_again.trusts(&lost[0]));
+
+    restored_again.revoke("west");
+    restored_again.reconcile(&[]);
+    assert!(!lost.iter().any(|ca| restored_again.trusts(ca)));
+}
+
+#[test]
+fn restored_spares_stay_trusted_but_are_not_assigned() {
+    let mut world = World::new(&[("east", "{}"), ("north", "{}"), ("old", "{}")]);
+    world.reconcile(&["east", "old"]);
+    world.revoke("old");
+    world.reconcile(&[]);
+    let mut restored = world.restore();
+    let lost = issue_many_to_west(&mut world);
+
+    // A zone resumes by itself only if the lists are unchanged.
+    let lists = |world: &World| world.text(&ca_revocations_key("shop", "ca-1"));
+    let before = lists(&restored);
+    restored.reconcile(&["east"]);
+    assert_eq!(lists(&restored), before);
+
+    assert_eq!(restored.reconcile(&["north"]), ["north"]);
+    let key = |bundle: &str| Authority::from_bundle(bundle).unwrap().key_pem();
+    let north = restored.bundle("north").unwrap();
+    assert!(lost.iter().all(|ca| key(ca) != key(&north)), "two zones share a private key");
+    assert!(restored.trusts(&north));
+    assert!(restored.trusts(&lost[0]), "west uses this CA until it adopts the restored state");
 }

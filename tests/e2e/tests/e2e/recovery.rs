@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::fs;
+use std::time::Duration;
 
 use higuma_e2e::*;
 
@@ -109,9 +110,7 @@ async fn check_passes_after_restore_without_any_change() -> Result<()> {
     lab.cli("wait --for zones").ok().await?;
     lab.cli("backup saved").ok().await?;
 
-    wipe(&lab, "global").await?;
-    recover(&lab, "restore saved")?.ok().await?;
-    lab.start("global").await?;
+    restore_saved(&lab).await?;
     eventually("check passes", || lab.cli("check").ok()).await?;
     lab.finish()
 }
@@ -150,6 +149,72 @@ async fn ingress_deleted_before_restore_is_reported_until_pruned() -> Result<()>
     lab.finish()
 }
 
+/// Replaces the global control plane with the backup `saved`.
+async fn restore_saved(lab: &Lab) -> Result<()> {
+    wipe(lab, "global").await?;
+    recover(lab, "restore saved")?.ok().await?;
+    lab.start("global").await
+}
+
+#[tokio::test]
+async fn revocation_after_restore_rejects_ca_issued_since_backup() -> Result<()> {
+    let topology = two_zones(3)
+        .ingress("east")
+        .workload("east", Workload::new("billing"))
+        .workload("east", Workload::new("shop").upstream("billing"))
+        .workload("west", Workload::new("web").upstream("billing"))
+        .spare();
+    let lab = Lab::loopback(topology).await?;
+    lab.cli("wait --for zones").ok().await?;
+    lab.cli("backup saved").ok().await?;
+    lab.cli("zone rotate-cas west").ok().await?;
+    lab.cli("wait").ok().await?;
+    lab.start("web").await?;
+    wait_for_routes(&lab, &[("web", "billing")]).await?;
+
+    // The proxy in west keeps a certificate from a CA that the restored global never issued.
+    lab.kill("remote-west").await?;
+    restore_saved(&lab).await?;
+    wait_zone(&lab, "east", "Online").await?;
+    wait_for_routes(&lab, &[("web", "billing")]).await?;
+    eventually("west is revoked", || lab.cli("zone revoke west --wait").ok()).await?;
+
+    // A revocation does not close open connections.
+    lab.kill("billing").await?;
+    lab.start("billing").await?;
+    wait_for_routes(&lab, &[("shop", "billing")]).await?;
+    consistently(Duration::from_secs(3), "calls from west fail", || async {
+        let response = lab.upstream("web", "billing")?.get("/").await?;
+        ensure!(response.status == 503, "{response:?}");
+        Ok(())
+    })
+    .await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn disabling_zone_removes_its_retained_ingress() -> Result<()> {
+    let topology = two_zones(3)
+        .workload("east", Workload::new("web").upstream("billing"))
+        .workload("west", Workload::new("billing"))
+        .ingress("west")
+        .spare();
+    let lab = Lab::loopback(topology).await?;
+    lab.cli("wait --for zones").ok().await?;
+    lab.cli("backup saved").ok().await?;
+    lab.start("ingress-west").await?;
+    wait_for_routes(&lab, &[("web", "billing")]).await?;
+
+    lab.kill("remote-west").await?;
+    restore_saved(&lab).await?;
+    wait_zone(&lab, "east", "Online").await?;
+    wait_for_routes(&lab, &[("web", "billing")]).await?;
+
+    apply(&lab, "type: Zone\nname: west\nenabled: false", "--yes --wait").ok().await?;
+    assert_eq!(lab.upstream("web", "billing")?.get("/").await?.status, 503);
+    lab.finish()
+}
+
 /// Writes policies that are together larger than a transaction may be.
 async fn write_large_policies(lab: &Lab) -> Result<()> {
     for number in 0..80 {
@@ -169,9 +234,7 @@ async fn zone_resumes_after_many_lost_policies_are_reapplied() -> Result<()> {
     write_large_policies(&lab).await?;
     eventually("the zone has the policies", || lab.cli("wait --for zones").ok()).await?;
 
-    wipe(&lab, "global").await?;
-    recover(&lab, "restore saved")?.ok().await?;
-    lab.start("global").await?;
+    restore_saved(&lab).await?;
     wait_zone(&lab, "east", "Fenced").await?;
 
     write_large_policies(&lab).await?;
