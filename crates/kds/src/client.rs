@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use higuma_model::{Backoff, ClusterId, Kind, Snapshot};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding;
 use tonic::transport::Channel;
@@ -165,6 +166,7 @@ impl Session {
         let mut backoff = reconnect_backoff();
         loop {
             let address = dialer.next();
+            let dialed = Instant::now();
             let disconnect = tokio::select! {
                 Some(adoption) = adopt_requests.recv() => {
                     self.adoption = Some(adoption);
@@ -175,6 +177,10 @@ impl Session {
             // Keep backing off if only the global-to-zone direction works.
             let was_acknowledged = self.acknowledged.borrow().is_some();
             if was_acknowledged && matches!(*self.state.borrow(), ClientState::Synced { .. }) {
+                backoff = reconnect_backoff();
+            }
+            // A fenced zone has already waited on its stream, and would look offline during a delay.
+            if matches!(disconnect, Disconnect::Fenced(_)) && dialed.elapsed() >= PREVIEW_INTERVAL {
                 backoff = reconnect_backoff();
             }
             let Some(disconnect) = self.retry_adoption(disconnect, dialer.len()) else { continue };

@@ -180,6 +180,11 @@ impl Snapshot {
         self.tombstones.by_key().get(key)
     }
 
+    /// Returns the version of the latest deletion of a `kind`, among those that still have a tombstone.
+    pub fn last_deletion(&self, kind: Kind) -> Option<u64> {
+        self.tombstones.of_kind(kind).map(|tombstone| tombstone.version).max()
+    }
+
     /// Iterates over all resources, ordered by kind, mesh and name.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Resource>> {
         self.resources.by_key().values()

@@ -67,6 +67,12 @@ impl<'a> Input<'a> {
         self.state.zone(name)
     }
 
+    /// Returns the version at which a Zone was last deleted, if that was recent.
+    pub(super) fn last_zone_deletion(&self) -> Option<u64> {
+        self.reads.borrow_mut().prefixes.insert(Key::new(Kind::Zone, "", ""));
+        self.state.last_deletion(Kind::Zone)
+    }
+
     /// Returns the version of the state from which this cluster was restored, if it was.
     pub(super) fn restored_version(&self) -> Option<u64> {
         self.state.predecessors().next_back().map(|predecessor| predecessor.version)

@@ -22,6 +22,9 @@ pub(super) struct LostCas {
     pub(super) spares: Vec<Spare>,
     /// Grants whose end revokes the lost CAs, although the ledger may have no CA for them.
     grants: Vec<Grant>,
+    /// The version of the latest zone revocation that left the lost CAs valid. It must not be examined
+    /// again, because its Zone may have been deleted since.
+    examined: u64,
     /// The version of the last restored state whose lost CAs were revoked.
     revoked_after: Option<u64>,
 }
@@ -63,9 +66,12 @@ pub(super) fn reconcile(
     let must_revoke = ledger.lost.revoked_after == Some(restored)
         || ledger.revoked != stored.revoked
         || ledger.lost.grants.iter().any(has_ended)
-        || is_any_zone_revoked(input, root, restored);
+        || is_any_zone_revoked_or_deleted(input, root, restored, ledger.lost.examined)?;
     if !must_revoke {
         record_grants(input, root, &mut ledger.lost);
+        for (_, revocations) in input.with_prefix(&ZoneRevocations::key("")) {
+            ledger.lost.examined = ledger.lost.examined.max(revocations.modified_at);
+        }
         return Ok(());
     }
 
@@ -103,17 +109,40 @@ fn record_grants(input: &Input<'_>, root: &Root, lost: &mut LostCas) {
     }
 }
 
-/// Returns whether a zone was revoked since the restore. The restored state may lack that zone, or its
-/// access to the mesh.
-fn is_any_zone_revoked(input: &Input<'_>, root: &Root, restored: u64) -> bool {
-    let certificate = input.get(&ca_certificate_key(&root.mesh, &root.backend));
-    let since = restored.max(certificate.map_or(0, |certificate| certificate.modified_at));
+/// Returns whether a zone that may hold a lost CA was revoked or deleted. That can be any zone, because
+/// the restored state may lack the zone, or its access to the mesh.
+fn is_any_zone_revoked_or_deleted(
+    input: &Input<'_>,
+    root: &Root,
+    restored: u64,
+    examined: u64,
+) -> Result<bool, IssueError> {
+    let since = restored.max(generated_at(input, root)?);
 
-    // Revocation lists make Envoy reject the CAs of a MeshTrust, so a zone that is excluded from such a
-    // mesh does not affect it.
-    let trusts = input.with_prefix(&Key::new(Kind::MeshTrust, &root.mesh, ""));
-    let affects_mesh = |zone: &str| trusts.is_empty() || input.zone(zone).may_serve(&root.mesh);
+    // Revocation lists make Envoy reject the CAs of a MeshTrust, so only its own zones affect such a
+    // mesh. The grants cover their deletion.
+    let has_trusts = !input.with_prefix(&Key::new(Kind::MeshTrust, &root.mesh, "")).is_empty();
+    if !has_trusts && input.last_zone_deletion().is_some_and(|version| version > since) {
+        return Ok(true);
+    }
 
-    let revocations = input.with_prefix(&ZoneRevocations::key(""));
-    revocations.iter().any(|(zone, resource)| resource.modified_at > since && affects_mesh(zone))
+    for (zone, revocations) in input.with_prefix(&ZoneRevocations::key("")) {
+        let is_new = revocations.modified_at > examined;
+        let affects_mesh = !has_trusts || (is_new && input.zone(zone).may_serve(&root.mesh));
+        if affects_mesh && revocations.modified_at > since {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the version at which the root was generated. It is 0 for a provided or imported root, which
+/// may have signed CAs before it was stored.
+fn generated_at(input: &Input<'_>, root: &Root) -> Result<u64, IssueError> {
+    let key = ca_certificate_key(&root.mesh, &root.backend);
+    let Some(stored) = input.get(&key) else { return Ok(0) };
+
+    // Only generated roots are valid from the Unix epoch.
+    let certificate = CertInfo::from_pem(input.text(&key).unwrap_or_default())?;
+    Ok(if certificate.not_before == 0 { stored.modified_at } else { 0 })
 }

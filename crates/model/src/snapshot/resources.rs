@@ -110,6 +110,12 @@ impl Tombstones {
         }
     }
 
+    /// Iterates over the tombstones of one kind, in key order.
+    pub(super) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Tombstone> {
+        let from_first = self.by_key.range(Key::new(kind, "", "")..);
+        from_first.take_while(move |(key, _)| key.kind() == kind).map(|(_, tombstone)| tombstone)
+    }
+
     /// Iterates over the tombstones after `version`, in version order.
     pub(super) fn after(&self, version: u64) -> impl Iterator<Item = (Key, Tombstone)> {
         let by_version = self.by_version.range(after(version)..);

@@ -61,6 +61,17 @@ impl World {
         Self(self.0.to_successor(ClusterId(self.0.cluster().0 + 1)))
     }
 
+    /// Stores `ca` as the mesh's root.
+    fn store_root(&mut self, ca: &Authority) {
+        let certificate = (ca_certificate_key("shop", "ca-1"), ca.certificate_pem().to_owned());
+        let private_key = (ca_private_key_key("shop", "ca-1"), ca.key_pem());
+        for (key, pem) in [certificate, private_key] {
+            let version = self.0.version() + 1;
+            let stored = secret(key.mesh(), key.name(), pem.as_bytes(), Owner::Global, version);
+            self.0.put(Arc::new(Resource { audience: Audience::None, ..stored }));
+        }
+    }
+
     /// Returns whether Envoy accepts the CA in `bundle`, given the lists that zones receive.
     fn trusts(&self, bundle: &str) -> bool {
         let lists = self.0.get(&ca_revocations_key("shop", "ca-1"));
@@ -403,4 +414,62 @@ fn restored_spares_stay_trusted_but_are_not_assigned() {
     assert!(lost.iter().all(|ca| key(ca) != key(&north)), "two zones share a private key");
     assert!(restored.trusts(&north));
     assert!(restored.trusts(&lost[0]), "west uses this CA until it adopts the restored state");
+}
+
+#[test]
+fn deletion_after_restore_covers_mesh_granted_since_backup() {
+    let mut world = World::new(&[("east", "{}"), ("west", r#"{"meshes":["other"]}"#)]);
+    world.reconcile(&["east", "west"]);
+    let mut restored = world.restore();
+    let lost = issue_many_to_west(&mut world);
+
+    restored.reconcile(&["east"]);
+    restored.remove(&Key::new(Kind::Zone, "", "west"));
+    restored.reconcile(&[]);
+    assert!(!lost.iter().any(|ca| restored.trusts(ca)));
+}
+
+#[test]
+fn revocation_after_restore_covers_root_that_is_provided_again() {
+    let validity = super::super::CA_VALIDITY;
+    let provided = Authority::generate("provided", validity).unwrap();
+    let generated = Authority::generate_mesh_ca("generated", None, validity).unwrap();
+
+    let mut world = World::new(&[("east", "{}")]);
+    let mut restored = world.restore();
+    world.store_root(&provided);
+    let lost = issue_many_to_west(&mut world);
+    restored.revoke("west");
+
+    // A root that is generated later has signed no lost CA, and needs no lists.
+    restored.store_root(&generated);
+    restored.reconcile(&["east"]);
+    let lists = restored.0.get(&ca_revocations_key("shop", "ca-1")).unwrap();
+    assert_eq!(lists.audience, Audience::None);
+
+    restored.store_root(&provided);
+    restored.reconcile(&["east"]);
+    assert!(!lost.iter().any(|ca| restored.trusts(ca)));
+    assert!(restored.trusts(&restored.bundle("east").unwrap()));
+}
+
+#[test]
+fn other_zones_do_not_affect_restored_mesh_with_trusts() {
+    let mut world = World::new(&[("east", "{}"), ("west", r#"{"meshes":["other"]}"#)]);
+    let trust = zone("partner").resource(Owner::Global, world.0.version() + 1);
+    world.0.put(Arc::new(Resource { key: Key::new(Kind::MeshTrust, "shop", "partner"), ..trust }));
+    world.reconcile(&["east"]);
+
+    let mut restored = world.restore();
+    restored.revoke("west");
+    restored.reconcile(&[]);
+    assert!(restored.revoked().is_empty());
+
+    restored.remove(&Key::new(Kind::Zone, "", "west"));
+    restored.reconcile(&[]);
+    assert!(restored.revoked().is_empty());
+
+    restored.revoke("unknown");
+    restored.reconcile(&[]);
+    assert!(!restored.revoked().is_empty(), "an unknown zone may have served the mesh");
 }
