@@ -7,7 +7,7 @@ use higuma_model::{
     ca_certificate_key, ca_private_key_key, ca_revocations_key, ca_secret, ca_spares_key,
     zone_ca_key,
 };
-use higuma_serve::pki::{Authority, CertParseError, PkiError, revocation_lists};
+use higuma_serve::pki::{Authority, CertInfo, CertParseError, PkiError, revocation_lists};
 
 use super::CA_VALIDITY;
 use super::input::Input;
@@ -45,7 +45,7 @@ pub(super) fn transaction(
     plan: &Plan,
 ) -> Result<Transaction, IssueError> {
     let Root { mesh, backend } = root;
-    let mut spares = assignable_spares(state, root)?;
+    let mut spares = assignable_spares(state, root, plan)?;
     let mut ledger = plan.ledger.clone();
     let mut issued = Vec::new();
     for grant in &plan.new {
@@ -123,11 +123,26 @@ fn build_crls<'a>(
     Ok(lists)
 }
 
-/// Returns the spare CAs, unless they predate a restore: those may have been assigned since.
-fn assignable_spares(state: &Snapshot, root: &Root) -> Result<VecDeque<Authority>, IssueError> {
-    let input = Input::new(state);
-    let first_version = input.restored_version().map_or(0, |restored| restored + 1);
-    Ok(root.spares(&input, first_version..)?.into())
+/// Returns the spare CAs that can be assigned.
+///
+/// A spare from before a restore may already belong to a zone. It is used only if revocation lists are in
+/// use, because a fenced zone then rejects any newer CA.
+fn assignable_spares(
+    state: &Snapshot,
+    root: &Root,
+    plan: &Plan,
+) -> Result<VecDeque<Authority>, IssueError> {
+    let are_lists_in_use = plan.lists == Some(Audience::AllZones);
+
+    let mut assignable = VecDeque::new();
+    for spare in root.spares(&Input::new(state), ..)? {
+        let serial = CertInfo::from_pem(spare.certificate_pem())?.serial;
+        let is_revoked = plan.ledger.revoked.contains(&serial);
+        if !is_revoked && (are_lists_in_use || !plan.ledger.lost.contains(&serial)) {
+            assignable.push_back(spare);
+        }
+    }
+    Ok(assignable)
 }
 
 /// Returns a readable, unique subject name. Envoy matches revocation lists to CAs by this name.

@@ -1,9 +1,9 @@
 //! Zone CAs that were issued after the state from which this cluster was restored.
 //!
 //! The ledger lacks them, so any zone may hold one. The first few are the spare CAs of the restored
-//! state, which are therefore never assigned again. All of them stay trusted while the zones adopt the
-//! restored state, until the first revocation. That one revokes the spares, and distributes the
-//! revocation lists, which makes Envoy reject every CA that has no list.
+//! state. All of them stay trusted while the zones adopt the restored state, until the first revocation.
+//! That one revokes the spares, including those that were assigned again, and distributes the revocation
+//! lists, which makes Envoy reject every CA that has no list.
 
 use higuma_model::{Key, Kind, ZoneRevocations, ca_certificate_key};
 use higuma_serve::pki::CertInfo;
@@ -41,6 +41,11 @@ impl LostCas {
         *self == Self::default()
     }
 
+    /// Returns whether any zone may hold the CA with this serial number.
+    pub(super) fn contains(&self, serial: &[u8]) -> bool {
+        self.spares.iter().any(|spare| spare.serial == serial)
+    }
+
     /// Returns whether proxies must reject the CAs that the ledger does not list.
     pub(super) fn were_revoked(&self) -> bool {
         self.revoked_after.is_some()
@@ -76,6 +81,7 @@ pub(super) fn reconcile(
     }
 
     for spare in std::mem::take(&mut ledger.lost.spares) {
+        ledger.issued.retain(|ca| ca.serial != spare.serial);
         ledger.revoked.insert(spare.serial);
     }
     ledger.lost.grants.clear();
@@ -91,8 +97,7 @@ fn record_spares(
 ) -> Result<(), IssueError> {
     for ca in root.spares(input, ..=restored)? {
         let serial = CertInfo::from_pem(ca.certificate_pem())?.serial;
-        let is_recorded = ledger.lost.spares.iter().any(|spare| spare.serial == serial);
-        if !is_recorded && !ledger.revoked.contains(&serial) {
+        if !ledger.lost.contains(&serial) && !ledger.revoked.contains(&serial) {
             ledger.lost.spares.push(Spare { serial, subject: subject_of(&ca)? });
         }
     }

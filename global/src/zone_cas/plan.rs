@@ -141,7 +141,19 @@ pub(super) fn plan(
     ledger.revoked.extend(published.iter().cloned());
     let mut current = stored_cas(input, root, &mut ledger)?;
     ledger.revoke_outdated(input);
+    let outdated = ledger.revoked.clone();
     lost::reconcile(input, root, &stored, &mut ledger)?;
+
+    // A zone that keeps its rights gets another CA in the transaction that revokes the lost ones.
+    let mut replaced = Vec::new();
+    for (zone, ca) in &current {
+        let is_lost = ledger.revoked.contains(&ca.serial) && !outdated.contains(&ca.serial);
+        if is_lost && root.is_listed(input) {
+            replaced.extend(Grant::current(input, zone, mesh));
+        }
+    }
+    current.retain(|zone, _| !replaced.iter().any(|grant| grant.zone == *zone));
+
     let expired = now.0 / 1000 - CLOCK_SKEW.as_secs().cast_signed();
     ledger.issued.retain(|ca| ca.expires > expired);
     let revoke = current.iter().filter(|(_, ca)| ledger.revoked.contains(&ca.serial));
@@ -150,9 +162,16 @@ pub(super) fn plan(
     current
         .retain(|zone, ca| !revoke.contains(zone) && signer.modified_at < ca.resource.modified_at);
 
-    let (new, renew) = (Vec::new(), Vec::new());
-    let mut plan =
-        Plan { authority, ledger, current, new, renew, revoke, audience: None, lists: None };
+    let mut plan = Plan {
+        authority,
+        ledger,
+        current,
+        new: replaced,
+        renew: Vec::new(),
+        revoke,
+        audience: None,
+        lists: None,
+    };
     if root.is_listed(input) {
         plan.issue(input, mesh, goal, now)?;
     }
@@ -212,6 +231,7 @@ impl Plan {
             Goal::Serve(zones) => {
                 for grant in zones.iter().filter_map(|zone| Grant::current(input, zone, mesh)) {
                     match self.current.get(&grant.zone) {
+                        None if self.new.contains(&grant) => {}
                         None => self.new.push(grant),
                         Some(ca) if now.0 - ca.resource.modified.0 > RENEW_AFTER_MS => {
                             self.renew.push(grant)

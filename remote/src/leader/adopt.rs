@@ -15,7 +15,7 @@ use higuma_kds::{
     AdoptError, Adoption, AdoptionPlan, ClientState, ForeignResources, PreviewError, ResourceRef,
 };
 
-use higuma_model::{ClusterId, Owner};
+use higuma_model::{ClusterId, Owner, ca_revocations_key};
 use higuma_rest::ApiError;
 use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::rejection::JsonRejection;
@@ -138,7 +138,15 @@ async fn difference(
     body["followed"] = json!(PositionJson::from(offer.replaces));
     body["offered"] = json!(PositionJson::from(offer.position));
     body["difference"] = difference_json(&offer);
+
+    let mut affected = offer.added.iter().chain(&offer.changed).chain(&offer.removed);
+    body["changesRevocationLists"] = json!(affected.any(holds_revocation_lists));
     Ok(Json(body))
+}
+
+fn holds_revocation_lists(resource: &ResourceRef) -> bool {
+    let prefix = ca_revocations_key(resource.key.mesh(), "");
+    resource.key.kind() == prefix.kind() && resource.display_name.starts_with(prefix.name())
 }
 
 async fn adopt(

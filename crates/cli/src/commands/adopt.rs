@@ -139,6 +139,15 @@ fn format_diff(preview: &Value) -> String {
         lines.push(table(&["CHANGE", "TYPE", "MESH", "NAME", ""], &rows));
     }
     lines.push(String::new());
+    if preview["changesRevocationLists"] == true {
+        lines.push(
+            "Warning: the revocation lists change. CAs that were revoked only in the previous state \
+             become valid again, so repeat those revocations. Calls between this zone and a fenced \
+             zone can fail until that zone adopts too."
+                .to_owned(),
+        );
+        lines.push(String::new());
+    }
     lines.join("\n")
 }
 
@@ -171,6 +180,7 @@ mod tests {
         let item = |name: &str, zone: Option<&str>| json!({"type": "TrafficRoute", "mesh": "default", "name": name, "zone": zone});
         let preview = json!({
             "zone": "east", "state": "Fenced", "reason": "it was rolled back",
+            "changesRevocationLists": true,
             "followed": {"cluster": "ab", "epoch": "01", "version": 12},
             "offered": {"cluster": "ab", "epoch": "01", "version": 7},
             "difference": {
@@ -188,6 +198,7 @@ mod tests {
             "global:  cluster ab, epoch 01, version 7",
             "~ changed   TrafficRoute   default   a",
             "~ changed   and 2 more",
+            "Warning: the revocation lists change",
             "- removed   TrafficRoute   default   b",
             "= kept      TrafficRoute   default   c      owned by zone west",
         ] {

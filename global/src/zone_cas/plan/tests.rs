@@ -394,7 +394,7 @@ fn revocation_after_restore_covers_unknown_zone() {
 }
 
 #[test]
-fn restored_spares_stay_trusted_but_are_not_assigned() {
+fn fenced_and_adopted_zones_trust_each_other_until_revocation() {
     let mut world = World::new(&[("east", "{}"), ("north", "{}"), ("old", "{}")]);
     world.reconcile(&["east", "old"]);
     world.revoke("old");
@@ -409,11 +409,31 @@ fn restored_spares_stay_trusted_but_are_not_assigned() {
     assert_eq!(lists(&restored), before);
 
     assert_eq!(restored.reconcile(&["north"]), ["north"]);
+    let north = restored.bundle("north").unwrap();
+    assert!(restored.trusts(&north));
+    assert!(world.trusts(&north), "a fenced zone has the lists of the lost history");
+    assert!(restored.trusts(&lost[1]), "west uses such a CA until it adopts the restored state");
+
+    // West may hold the same key as north, which gets another one at once.
+    restored.revoke("west");
+    let plan = restored.apply(Goal::RevokeOnly, 0).unwrap();
+    assert!(plan.revoke.is_empty());
+    assert!(!restored.trusts(&north) && !lost.iter().any(|ca| restored.trusts(ca)));
+    assert!(restored.trusts(&restored.bundle("north").unwrap()));
+    assert!(restored.reconcile(&["east", "north"]).is_empty());
+}
+
+#[test]
+fn restored_spares_are_not_assigned_without_revocation_lists() {
+    let mut world = World::new(&[("east", "{}"), ("north", "{}")]);
+    world.reconcile(&["east"]);
+    let mut restored = world.restore();
+    let lost = issue_many_to_west(&mut world);
+
+    assert_eq!(restored.reconcile(&["north"]), ["north"]);
     let key = |bundle: &str| Authority::from_bundle(bundle).unwrap().key_pem();
     let north = restored.bundle("north").unwrap();
     assert!(lost.iter().all(|ca| key(ca) != key(&north)), "two zones share a private key");
-    assert!(restored.trusts(&north));
-    assert!(restored.trusts(&lost[0]), "west uses this CA until it adopts the restored state");
 }
 
 #[test]
