@@ -28,7 +28,7 @@ use tonic::transport::Channel;
 use crate::inbox::{ClientInbox, ZoneReport};
 use crate::proto::kuma::mesh::v1alpha1::kds_sync_service_client::KdsSyncServiceClient;
 use crate::server::MAX_MESSAGE_BYTES;
-use crate::{Fence, ForeignResources, Mutant, query};
+use crate::{AdoptionPlan, Fence, Mutant, query};
 pub use adopt::{AdoptError, Adoption, PreviewError};
 use adopt::{AdoptRequest, Previewer};
 pub use dial::AddressError;
@@ -91,6 +91,9 @@ enum Disconnect {
     Failed(String),
     #[error("{0}")]
     Fenced(Fence),
+    /// The zone is fenced, but can adopt this plan without an operator.
+    #[error("adopting the global control plane")]
+    Adoptable(Arc<AdoptionPlan>),
     /// The global tracks a different history of this zone.
     #[error("{0}")]
     Rejected(String),
@@ -180,11 +183,13 @@ impl Session {
                 backoff = reconnect_backoff();
             }
             // A fenced zone has already waited on its stream, and would look offline during a delay.
-            if matches!(disconnect, Disconnect::Fenced(_)) && dialed.elapsed() >= PREVIEW_INTERVAL {
+            if matches!(disconnect, Disconnect::Fenced(_)) && dialed.elapsed() >= FENCED_RETRY_DELAY
+            {
                 backoff = reconnect_backoff();
             }
             let Some(disconnect) = self.retry_adoption(disconnect, dialer.len()) else { continue };
-            if self.try_auto_adopt(&disconnect, &mut dialer).await {
+            if let Disconnect::Adoptable(plan) = disconnect {
+                self.adoption = Some(AdoptRequest::new(plan).0);
                 continue;
             }
             let delay = self.on_disconnect(&address, disconnect, &mut backoff);
@@ -204,7 +209,7 @@ impl Session {
         backoff: &mut Backoff,
     ) -> Duration {
         match disconnect {
-            Disconnect::Fenced(_) => backoff.next_delay(),
+            Disconnect::Fenced(_) | Disconnect::Adoptable(_) => backoff.next_delay(),
             Disconnect::Rejected(reason) => {
                 self.state.send_replace(ClientState::Fenced { reason });
                 FENCED_RETRY_DELAY
@@ -241,37 +246,12 @@ impl Session {
             {
                 adoption.reject(AdoptError::Unreachable(reason.clone()));
             }
-            Disconnect::Rejected(_) | Disconnect::Failed(_) => {
+            Disconnect::Rejected(_) | Disconnect::Failed(_) | Disconnect::Adoptable(_) => {
                 self.adoption = Some(adoption);
                 return None;
             }
         }
         Some(disconnect)
-    }
-
-    /// Starts an automatic adoption if the global was restored from an older backup but has the
-    /// same policies as the zone, or if a mutant bypasses the fence. Returns whether an adoption is
-    /// pending.
-    async fn try_auto_adopt(&mut self, disconnect: &Disconnect, dialer: &mut Dialer) -> bool {
-        let Disconnect::Fenced(fence) = disconnect else { return false };
-        let bypass_fence = Mutant::active(self.mutant).is_some_and(|mutant| mutant.bypasses(fence));
-        if !bypass_fence && !fence.may_auto_adopt() {
-            return false;
-        }
-        let foreign = if bypass_fence { ForeignResources::Prune } else { ForeignResources::Retain };
-        match self.previewer.preview(dialer, foreign).await {
-            Ok(plan) if bypass_fence || plan.preserves_policies() => {
-                self.adoption = Some(AdoptRequest::new(Arc::new(plan)).0);
-            }
-            Ok(_) => {
-                self.state.send_replace(ClientState::Fenced { reason: fence.to_string() });
-            }
-            Err(reason) => {
-                tracing::warn!(%reason, "failed to preview adoption");
-                self.state.send_replace(ClientState::Fenced { reason: fence.to_string() });
-            }
-        }
-        self.adoption.is_some()
     }
 
     /// Runs both streams and the report loop until one of them fails.
@@ -286,12 +266,11 @@ impl Session {
         }
         let opened = CancellationToken::new();
         let (accepted, mut acceptance) = watch::channel(false);
-        let Previewer { zone, pinned, snapshots } = &self.previewer;
+        let Previewer { zone, snapshots, .. } = &self.previewer;
         let down = down::run(
             down::Zone {
-                zone,
-                pinned: *pinned,
-                snapshots: snapshots.clone(),
+                previewer: &self.previewer,
+                dialer,
                 inbox: &*self.inbox,
                 state: &self.state,
                 accepted,

@@ -5,7 +5,10 @@
 //! That one revokes the spares, including those that were assigned again, and distributes the revocation
 //! lists, which makes Envoy reject every CA that has no list.
 
-use higuma_model::{Key, Kind, ZoneRevocations, ca_certificate_key};
+use higuma_model::{
+    Audience, Draft, Key, Kind, Labels, Operation, SecretBytes, Spec, ZoneRevocations,
+    ca_certificate_key,
+};
 use higuma_serve::pki::CertInfo;
 use serde::{Deserialize, Serialize};
 
@@ -127,7 +130,8 @@ fn is_any_zone_revoked_or_deleted(
     // Revocation lists make Envoy reject the CAs of a MeshTrust, so only its own zones affect such a
     // mesh. The grants cover their deletion.
     let has_trusts = !input.with_prefix(&Key::new(Kind::MeshTrust, &root.mesh, "")).is_empty();
-    if !has_trusts && input.last_zone_deletion().is_some_and(|version| version > since) {
+    let last_deletion = input.last_zone_deletion().max(recorded_deletion(input));
+    if !has_trusts && last_deletion.is_some_and(|version| version > since) {
         return Ok(true);
     }
 
@@ -139,6 +143,33 @@ fn is_any_zone_revoked_or_deleted(
         }
     }
     Ok(false)
+}
+
+/// Returns the write that remembers a Zone's deletion since the restore. Its tombstone does not last,
+/// and a root that signed lost CAs can be provided again at any time.
+pub(super) fn record_deletion(input: &Input<'_>) -> Option<Operation> {
+    let restored = input.restored_version()?;
+    let deleted = input.last_zone_deletion()?;
+    if deleted <= restored || recorded_deletion(input) >= Some(deleted) {
+        return None;
+    }
+
+    Some(Operation::Put(Draft {
+        key: deletion_key(),
+        labels: Labels::new(),
+        audience: Audience::None,
+        spec: Spec::Secret(SecretBytes::plain(deleted.to_string().as_bytes())),
+        status: None,
+    }))
+}
+
+fn recorded_deletion(input: &Input<'_>) -> Option<u64> {
+    input.text(&deletion_key())?.parse().ok()
+}
+
+/// Returns the key of the GlobalSecret that holds the version of the last Zone deletion.
+fn deletion_key() -> Key {
+    Key::new(Kind::GlobalSecret, "", "zone-ca-last-deletion")
 }
 
 /// Returns the version at which the root was generated. It is 0 for a provided or imported root, which

@@ -124,7 +124,9 @@ impl Reconciler {
         }
         if self.roots.is_none() {
             let input = Input::new(&self.state);
-            let (roots, operations) = (roots(&input), cleanup(&input));
+            let roots = roots(&input);
+            let mut operations = cleanup(&input);
+            operations.extend(lost::record_deletion(&input));
             let reads = input.into_reads();
             if !operations.is_empty() {
                 store.write(&compare_and_swap(&self.state, operations)).await?;
@@ -196,6 +198,16 @@ async fn apply(store: &Store, root: &Root, goal: Goal<'_>) -> Result<bool, Recon
 /// # Errors
 /// Some lists are not stored. The reconciler keeps trying.
 pub(crate) async fn store_revocations(store: &Store) -> Result<(), ReconcileError> {
+    let state = store.snapshot();
+    let record = lost::record_deletion(&Input::new(&state));
+    if let Some(operation) = record {
+        match store.write(&compare_and_swap(&state, vec![operation])).await {
+            // A conflict means that a reconciler was faster.
+            Ok(_) | Err(WriteError::Rejected(ApplyRejection::Stale { .. })) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+
     apply_all(store, Goal::RevokeOnly).await.map(drop)
 }
 

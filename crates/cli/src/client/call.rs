@@ -54,6 +54,8 @@ pub(crate) struct Rejection {
 pub(crate) struct Attempt {
     pub(crate) server: String,
     pub(crate) reason: String,
+    /// Whether a control plane gave the reason.
+    pub(crate) is_answered: bool,
 }
 
 /// A failed request.
@@ -82,6 +84,10 @@ fn format_attempts(attempts: &[Attempt]) -> String {
 
 /// Returns a troubleshooting hint. Other hosts can reach the REST API only over HTTPS.
 fn hint(attempts: &[Attempt]) -> String {
+    if attempts.iter().any(|attempt| attempt.is_answered) {
+        return "Run `higuma check` or `higuma cluster status` for details.".to_owned();
+    }
+
     let is_remote_http = |attempt: &&Attempt| {
         let host = attempt.server.rsplit_once(':').map_or("", |(host, _)| host);
         let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
@@ -284,11 +290,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn does_not_doubt_address_of_server_that_answered() {
+        let server = "10.0.0.1:5681".to_owned();
+        let attempt = Attempt { server, reason: "the disk is full".to_owned(), is_answered: true };
+        let message = Request::get(&["meshes"]).unavailable(vec![attempt]).to_string();
+        assert!(message.ends_with("`higuma cluster status` for details."), "{message}");
+    }
+
+    #[test]
     fn suggests_https_for_remote_servers() {
         let message = |server: &str| {
-            let attempts =
-                vec![Attempt { server: server.to_owned(), reason: "refused".to_owned() }];
-            Request::get(&["meshes"]).unavailable(attempts).to_string()
+            let reason = "refused".to_owned();
+            let attempt = Attempt { server: server.to_owned(), reason, is_answered: false };
+            Request::get(&["meshes"]).unavailable(vec![attempt]).to_string()
         };
         for (server, https) in
             [("10.0.0.1:5681", "https://10.0.0.1,"), ("[fd00::1]:5681", "https://[fd00::1],")]

@@ -146,7 +146,9 @@ impl Client {
             let mut retry_after: Option<Duration> = None;
             for server in self.server_order() {
                 let timeout = self.attempt_timeout(request, share, deadline);
-                let reason = match self.attempt(&self.servers[server], request, timeout).await {
+                let outcome = self.attempt(&self.servers[server], request, timeout).await;
+                let is_answered = matches!(outcome, Outcome::Busy(..));
+                let reason = match outcome {
                     Outcome::Success(mut response) => {
                         self.preferred.store(server, Ordering::Relaxed);
                         response.retried = unknown;
@@ -176,7 +178,7 @@ impl Client {
                     }
                 };
                 let server = address::display(&self.servers[server]);
-                attempts.push(Attempt { server, reason });
+                attempts.push(Attempt { server, reason, is_answered });
             }
             let delay = retry_after.unwrap_or(RETRY_TIMEOUT).min(Duration::from_secs(1));
             // A round that is cut short would turn "nothing was changed" into an unknown outcome.
@@ -261,6 +263,7 @@ impl Client {
             let url = &self.servers[server];
             let result =
                 tokio::time::timeout(self.timeout, self.build_request(url, request).send()).await;
+            let is_answered = matches!(result, Ok(Ok(_)));
             let reason = match result {
                 Ok(Ok(response)) => {
                     let head = ResponseHead::from_response(&response);
@@ -279,7 +282,7 @@ impl Client {
                 Ok(Err(error)) => describe_connect_error(&error),
                 Err(_) => format!("no response within {:.1?}", self.timeout),
             };
-            attempts.push(Attempt { server: address::display(url), reason });
+            attempts.push(Attempt { server: address::display(url), reason, is_answered });
         }
         Err(request.unavailable(attempts))
     }

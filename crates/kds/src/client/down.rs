@@ -1,23 +1,26 @@
 //! Client side of the GlobalToZoneSync stream, which passes received batches to the inbox.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 
-use higuma_model::{ClusterId, Kind, Snapshot};
+use higuma_model::Kind;
 use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use super::adopt::{AdoptError, AdoptRequest};
+use super::adopt::{AdoptError, AdoptRequest, Previewer};
+use super::dial::Dialer;
 use super::{ClientState, Disconnect, FENCED_RETRY_DELAY, PREVIEW_INTERVAL};
 use crate::batch::{Position, Verdict};
 use crate::hello::{self, Hello};
 use crate::inbox::{ClientInbox, InboxError};
 use crate::messages::{Request, Response};
 use crate::wire::Direction;
-use crate::{Action, Fence, Mutant, Receiver};
+use crate::{Action, Fence, ForeignResources, Mutant, Receiver};
 
 /// Capacity of the outgoing queue. A reply is at most one subscription per kind plus an ACK, and
 /// the sender waits for it before continuing.
@@ -28,9 +31,8 @@ pub(super) const QUEUE_CAPACITY: usize = 64;
 const RETRY_FROM_DURABLE: &str = "cluster ID changed; retrying from the persisted position";
 
 pub(super) struct Zone<'a> {
-    pub(super) zone: &'a Arc<str>,
-    pub(super) pinned: Option<ClusterId>,
-    pub(super) snapshots: watch::Receiver<Arc<Snapshot>>,
+    pub(super) previewer: &'a Previewer,
+    pub(super) dialer: &'a Dialer,
     pub(super) inbox: &'a dyn ClientInbox,
     pub(super) state: &'a watch::Sender<ClientState>,
     /// Whether the zone has accepted the global's history.
@@ -47,30 +49,30 @@ pub(super) async fn run(
     synced_kinds: &mut BTreeSet<Kind>,
     channel: Channel,
 ) -> Result<std::convert::Infallible, Disconnect> {
-    let durable = zone.snapshots.borrow().resume_position();
+    let durable = zone.previewer.snapshots.borrow().resume_position();
     let adopted = adoption.as_ref().map(|adoption| adoption.plan.position);
     let position = adopted.or_else(|| resume_position(*last, durable));
-    let direction = Direction::ToZone(zone.zone.clone());
-    let mut receiver = Receiver::new(direction.clone(), position, zone.pinned);
+    let direction = Direction::ToZone(zone.previewer.zone.clone());
+    let mut receiver = Receiver::new(direction.clone(), position, zone.previewer.pinned);
 
     let (requests, queue) = mpsc::channel(QUEUE_CAPACITY);
     let mut known = adoption
         .as_ref()
         .map_or_else(|| synced_kinds.clone(), |adoption| adopted_kinds(&direction, adoption));
     let mut rejected = BTreeSet::new();
-    let local = zone.snapshots.borrow().clone();
+    let local = zone.previewer.snapshots.borrow().clone();
     for request in receiver.resume_subscriptions(&known, &local) {
         enqueue(&requests, request).await?;
     }
     let mut call = tonic::Request::new(ReceiverStream::new(queue));
-    Hello::write(zone.zone, Some(local.cluster()), position, call.metadata_mut());
+    Hello::write(&zone.previewer.zone, Some(local.cluster()), position, call.metadata_mut());
     Hello::write_synced_kinds(&known, call.metadata_mut());
     let mut responses = open(channel, call, zone.inbox).await?;
     loop {
         let Some(response) = responses.message().await? else {
             return Err(Disconnect::Failed("stream closed by the global node".to_owned()));
         };
-        let local = zone.snapshots.borrow().clone();
+        let local = zone.previewer.snapshots.borrow().clone();
         let actions = receiver.receive(response, &local);
         for action in actions.map_err(|error| Disconnect::Failed(error.to_string()))? {
             match action {
@@ -114,12 +116,10 @@ pub(super) async fn run(
                     *last = None;
                     return Err(Disconnect::Failed(RETRY_FROM_DURABLE.to_owned()));
                 }
-                Action::Fenced(fence) => {
-                    if adoption.is_none() {
-                        zone.stay_fenced(&fence, &mut responses).await;
-                    }
+                Action::Fenced(fence) if adoption.is_some() => {
                     return Err(Disconnect::Fenced(fence));
                 }
+                Action::Fenced(fence) => return Err(zone.stay_fenced(fence, responses).await),
             }
         }
     }
@@ -145,8 +145,8 @@ impl Zone<'_> {
         adoption: AdoptRequest,
         last: &mut Option<StreamPosition>,
     ) -> Result<(), Disconnect> {
-        let cluster_version = self.snapshots.borrow().cluster_version();
-        for batch in adoption.plan.batches(self.zone, cluster_version) {
+        let cluster_version = self.previewer.snapshots.borrow().cluster_version();
+        for batch in adoption.plan.batches(&self.previewer.zone, cluster_version) {
             if let Err(error) = self.inbox.apply(batch).await {
                 adoption.reject(match &error {
                     InboxError::Rejected(reason) => AdoptError::Rejected(reason.clone()),
@@ -162,17 +162,36 @@ impl Zone<'_> {
         Ok(())
     }
 
-    /// Marks the zone as fenced and holds the stream open so that the global can report the reason.
-    /// If automatic adoption is possible, it is tried first and then periodically.
-    async fn stay_fenced(&self, fence: &Fence, responses: &mut Streaming<Response>) {
-        let bypass_fence = Mutant::active(self.mutant).is_some_and(|mutant| mutant.bypasses(fence));
-        let may_auto_adopt = fence.may_auto_adopt();
-        let already_fenced = matches!(*self.state.borrow(), ClientState::Fenced { .. });
-        if !bypass_fence && (already_fenced || !may_auto_adopt) {
-            self.set_fenced(fence);
-            let idle = async { while let Ok(Some(_)) = responses.message().await {} };
-            let delay = if may_auto_adopt { PREVIEW_INTERVAL } else { FENCED_RETRY_DELAY };
-            drop(tokio::time::timeout(delay, idle).await);
+    /// Marks the zone as fenced, and holds the stream open so that the global shows the zone as
+    /// connected and reports the reason. If automatic adoption is possible, or a mutant bypasses the
+    /// fence, repeats a preview until the zone can adopt it.
+    async fn stay_fenced(&self, fence: Fence, mut responses: Streaming<Response>) -> Disconnect {
+        self.opened.cancel();
+        let mut closed = pin!(async { while let Ok(Some(_)) = responses.message().await {} });
+
+        let bypass_fence =
+            Mutant::active(self.mutant).is_some_and(|mutant| mutant.bypasses(&fence));
+        if !bypass_fence && !fence.may_auto_adopt() {
+            self.set_fenced(&fence);
+            drop(timeout(FENCED_RETRY_DELAY, closed).await);
+            return Disconnect::Fenced(fence);
+        }
+
+        let foreign = if bypass_fence { ForeignResources::Prune } else { ForeignResources::Retain };
+        let mut dialer = self.dialer.clone();
+        loop {
+            match self.previewer.preview(&mut dialer, foreign).await {
+                Ok(plan) if bypass_fence || plan.preserves_policies() => {
+                    return Disconnect::Adoptable(Arc::new(plan));
+                }
+                Ok(_) => {}
+                Err(reason) => tracing::warn!(%reason, "failed to preview adoption"),
+            }
+
+            self.set_fenced(&fence);
+            if timeout(PREVIEW_INTERVAL, &mut closed).await.is_ok() {
+                return Disconnect::Fenced(fence);
+            }
         }
     }
 
@@ -183,11 +202,10 @@ impl Zone<'_> {
             *state = fenced;
             changed
         });
-        self.opened.cancel();
     }
 
     fn record_position(&self, current: Option<Position>, last: &mut Option<StreamPosition>) {
-        let base = self.snapshots.borrow().resume_position();
+        let base = self.previewer.snapshots.borrow().resume_position();
         *last = current.map(|current| StreamPosition { base, current });
     }
 

@@ -356,6 +356,28 @@ async fn syncing_zone_does_not_adopt_older_preview() {
     assert!(matches!(error, AdoptError::GlobalChanged(_)), "{error}");
 }
 
+#[tokio::test]
+async fn fenced_zone_stays_connected_during_preview() {
+    let backup = original_global();
+    let mut lost = backup.clone();
+    lost.policy("written");
+    let west = synced_zone(&lost).await;
+
+    let mut tasks = JoinSet::new();
+    let (store, mut events) = Store::new(Arc::new(backup.latest().to_successor(ClusterId(4))));
+    let node = Node::serve(&store, ANY_PORT).await;
+
+    // The zone calls itself fenced only after its first preview.
+    wait_fenced(&start(&mut tasks, &west, &node, None)).await;
+
+    let mut opened = 0;
+    while let Ok(event) = events.try_recv() {
+        assert!(!matches!(event.kind, StreamEvent::Closed), "the zone disconnected");
+        opened += usize::from(matches!(event.kind, StreamEvent::Opened(_)));
+    }
+    assert_eq!(opened, 1);
+}
+
 /// Proxies and policies may change between the backup and the loss of the cluster.
 #[tokio::test]
 async fn auto_adopts_older_backup_if_policies_match() {

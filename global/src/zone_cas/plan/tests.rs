@@ -474,6 +474,28 @@ fn revocation_after_restore_covers_root_that_is_provided_again() {
 }
 
 #[test]
+fn deletion_after_restore_is_remembered_without_its_tombstone() {
+    let provided = Authority::generate("provided", super::super::CA_VALIDITY).unwrap();
+    let mut world = World::new(&[("east", "{}"), ("west", "{}")]);
+    let mut restored = world.restore();
+    world.store_root(&provided);
+    let lost = issue_many_to_west(&mut world);
+
+    restored.remove(&Key::new(Kind::Zone, "", "west"));
+    let record = lost::record_deletion(&Input::new(&restored.0)).unwrap();
+    let transaction = crate::zones::compare_and_swap(&restored.0, vec![record]);
+    restored.0 = preview(&restored.0, &transaction).unwrap();
+    assert!(lost::record_deletion(&Input::new(&restored.0)).is_none());
+
+    restored.zone("west", "{}");
+    assert_eq!(restored.0.last_deletion(Kind::Zone), None);
+
+    restored.store_root(&provided);
+    restored.reconcile(&["east"]);
+    assert!(!lost.iter().any(|ca| restored.trusts(ca)));
+}
+
+#[test]
 fn other_zones_do_not_affect_restored_mesh_with_trusts() {
     let mut world = World::new(&[("east", "{}"), ("west", r#"{"meshes":["other"]}"#)]);
     let trust = zone("partner").resource(Owner::Global, world.0.version() + 1);
