@@ -369,6 +369,8 @@ fn zones(
             Some(Ok(health)) => Some(health),
             // An older release lacks the query, and the check of the versions reports that release.
             Some(Err(QueryError::Unsupported)) | None => None,
+            // A fenced zone answers no queries.
+            Some(Err(_)) if api.role == Role::Global && zone.fenced.is_some() => None,
             Some(Err(error)) => {
                 findings.push(unknown_health(name, error));
                 None

@@ -239,7 +239,7 @@ impl From<(Action, WriteError)> for ApiError {
 
 impl From<(Action, ReadError)> for ApiError {
     fn from((action, error): (Action, ReadError)) -> Self {
-        let hint = "add ?consistency=stale to read this node's local state";
+        let hint = "add ?consistency=stale (--stale in the CLI) to read this node's local state";
         let is_read =
             matches!(action, Action::Get | Action::List | Action::History | Action::Backup);
         let detail = match &error {

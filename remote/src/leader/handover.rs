@@ -22,7 +22,13 @@ pub(super) async fn run(zone: &Zone) -> Infallible {
 
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        if !matches!(global.state(), Some(ClientState::Connecting { last_error: Some(_) })) {
+        let is_cut_off = match global.state() {
+            Some(ClientState::Connecting { last_error }) => last_error.is_some(),
+            // The state does not show a failed connection while the zone is fenced.
+            Some(ClientState::Fenced { .. }) => !global.can_sync(&zone.name).await,
+            Some(ClientState::Syncing | ClientState::Synced { .. }) | None => false,
+        };
+        if !is_cut_off {
             continue;
         }
 

@@ -85,7 +85,7 @@ fn format_attempts(attempts: &[Attempt]) -> String {
 /// Returns a troubleshooting hint. Other hosts can reach the REST API only over HTTPS.
 fn hint(attempts: &[Attempt]) -> String {
     if attempts.iter().any(|attempt| attempt.is_answered) {
-        return "Run `higuma check` or `higuma cluster status` for details.".to_owned();
+        return "The control plane is running. See its log for details.".to_owned();
     }
 
     let is_remote_http = |attempt: &&Attempt| {
@@ -294,7 +294,7 @@ mod tests {
         let server = "10.0.0.1:5681".to_owned();
         let attempt = Attempt { server, reason: "the disk is full".to_owned(), is_answered: true };
         let message = Request::get(&["meshes"]).unavailable(vec![attempt]).to_string();
-        assert!(message.ends_with("`higuma cluster status` for details."), "{message}");
+        assert!(message.ends_with("See its log for details."), "{message}");
     }
 
     #[test]

@@ -184,6 +184,10 @@ impl Zone<'_> {
                 Ok(plan) if bypass_fence || plan.preserves_policies() => {
                     return Disconnect::Adoptable(Arc::new(plan));
                 }
+                // Another address still leads to the zone's own cluster.
+                Ok(plan) if plan.position.cluster == plan.replaces.cluster => {
+                    return Disconnect::Fenced(fence);
+                }
                 Ok(_) => {}
                 Err(reason) => tracing::warn!(%reason, "failed to preview adoption"),
             }

@@ -378,6 +378,31 @@ async fn fenced_zone_stays_connected_during_preview() {
     assert_eq!(opened, 1);
 }
 
+#[tokio::test]
+async fn zone_fenced_by_restored_copy_returns_to_its_cluster() {
+    let backup = original_global();
+    let mut history = backup.clone();
+    history.policy("written");
+    let west = synced_zone(&history).await;
+    history.policy("later");
+
+    let (restored, _) = Store::new(Arc::new(backup.latest().to_successor(ClusterId(4))));
+    let (original, _) = Store::new(history.latest());
+    let restored_node = Node::serve(&restored, ANY_PORT).await;
+    let original_node = Node::serve(&original, ANY_PORT).await;
+    let config = client_config(&west, &[&restored_node, &original_node], no_reports());
+    let address = original_node.stop().await;
+
+    let mut tasks = JoinSet::new();
+    let (adoption, task) = client(config).unwrap();
+    tasks.spawn(task);
+    wait_fenced(&adoption).await;
+
+    let _original_node = Node::serve(&original, &address).await;
+    wait_synced(&adoption).await;
+    assert_eq!(copy(&to_west(), &west.state.borrow()), expected(&history, &[]));
+}
+
 /// Proxies and policies may change between the backup and the loss of the cluster.
 #[tokio::test]
 async fn auto_adopts_older_backup_if_policies_match() {

@@ -246,6 +246,31 @@ async fn zone_resumes_after_many_lost_policies_are_reapplied() -> Result<()> {
 }
 
 #[tokio::test]
+async fn fenced_zone_replaces_leader_that_cannot_reach_global() -> Result<()> {
+    require!(Namespaces);
+    let topology = Topology::new().globals(3).zone("east", 3).manifests(&[&mesh("default")]);
+    let lab = Lab::namespaces(topology).await?;
+    lab.cli("backup saved").ok().await?;
+    apply(&lab, &allow("lost", "*"), "").ok().await?;
+    lab.cli("wait --for zones").ok().await?;
+
+    restore_saved(&lab).await?;
+    let first_leader = lab.leader("east").await?;
+    let is_fenced = || async {
+        let readiness = lab.local(&first_leader, port::DIAGNOSTICS)?.get("/ready").await?.body;
+        ensure!(readiness.contains("fenced"), "{readiness}");
+        Ok(())
+    };
+    eventually("the zone's leader is fenced", is_fenced).await?;
+
+    lab.partition(&first_leader, "global")?;
+    apply(&lab, &allow("lost", "*"), "").ok().await?;
+    wait_zone(&lab, "east", "Online").await?;
+    assert_ne!(lab.leader("east").await?, first_leader);
+    lab.finish()
+}
+
+#[tokio::test]
 async fn backup_works_under_load_and_rejects_misuse() -> Result<()> {
     let lab = Lab::loopback(Topology::new().globals(3).zone("east", 1)).await?;
     let done = Cell::new(false);
