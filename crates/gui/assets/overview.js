@@ -53,7 +53,7 @@ function members(cluster) {
   const cells = (member) => [
     [`Node ${member.id}`, member.id === cluster.node && muted(" (this)")],
     [badge(member.role), (member.error ?? member.problem) && h("div.muted.small", member.error ?? member.problem)],
-    h("code", member.address), member.version ?? "–", member.lag ?? "–",
+    h("code.address", member.address), member.version ?? "–", member.lag ?? "–",
     milliseconds(member.roundTripMs), milliseconds(member.syncMs),
   ];
   return [

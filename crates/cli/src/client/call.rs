@@ -100,7 +100,7 @@ fn hint(attempts: &[Attempt]) -> String {
             server.rsplit_once(':').map_or(&**server, |(host, _)| host)
         ),
         None => "Check that the control plane is running and that --server, HIGUMA_SERVER or \
-             the context points to it (`higuma config view`)."
+             the context points to it (`higuma config view`). If it is slow, raise --api-timeout."
             .to_owned(),
     }
 }

@@ -193,6 +193,23 @@ impl Client {
         }
     }
 
+    /// Like [`send`](Self::send), but waits up to `timeout` for an unavailable server to return.
+    pub(crate) async fn send_when_available(
+        &self,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<ApiResponse, CallError> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            match self.send(request).await {
+                Err(CallError::Unavailable { .. }) if Instant::now() < deadline => {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
     /// Sends the request and parses the response.
     pub(crate) async fn fetch<T: DeserializeOwned>(&self, request: &Request) -> Result<T, Failure> {
         serde_json::from_value(self.send(request).await?.body).map_err(|error| {

@@ -201,6 +201,19 @@ async fn interrupted_read_is_retried() {
 }
 
 #[tokio::test]
+async fn waits_for_only_server_to_return() {
+    let server = FakeServer::serve(vec![Action::Hangup, Action::Hangup, Action::Hangup, OK]);
+    let client = client(&[server.addr]);
+    let request = Request::get(&["_cluster"]);
+
+    let error = client.send_when_available(&request, Duration::ZERO).await.unwrap_err();
+    assert!(matches!(error, CallError::Unavailable { .. }), "{error}");
+
+    client.send_when_available(&request, Duration::from_secs(300)).await.unwrap();
+    assert_eq!(server.requests().len(), 4);
+}
+
+#[tokio::test]
 async fn unavailable_error_lists_servers_and_hint() {
     let (first, second) = (higuma_testkit::free_addr(), higuma_testkit::free_addr());
     let error = client(&[first, second]).send(&put()).await.unwrap_err();

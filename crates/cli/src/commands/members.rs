@@ -147,7 +147,7 @@ impl NewNode<'_> {
         let (started, mut last_report) = (Instant::now(), None);
         let mut initial_version = None;
         loop {
-            let cluster = fetch_status(client).await?;
+            let cluster = poll_status(client).await?;
             let version = cluster["version"].as_u64().unwrap_or_default();
             let version = *initial_version.get_or_insert(version);
             let learner = member(&cluster, self.id);
@@ -213,6 +213,21 @@ impl NewNode<'_> {
 
 async fn fetch_status(client: &Client) -> Result<Value, Failure> {
     Ok(client.send(&Request::get(&["_cluster"])).await?.body)
+}
+
+/// Fetches the status during a change, which outlasts a restart of the server.
+async fn poll_status(client: &Client) -> Result<Value, Failure> {
+    let request = Request::get(&["_cluster"]);
+    match client.send_when_available(&request, RETRY_TIMEOUT).await {
+        Ok(response) => Ok(response.body),
+        Err(error) => {
+            let mut failure = Failure::from(error);
+            failure
+                .message
+                .push_str("\nThe change is incomplete. Run the command again to resume.");
+            Err(failure)
+        }
+    }
 }
 
 fn members(cluster: &Value) -> impl Iterator<Item = &Value> {
