@@ -187,6 +187,11 @@ impl Resource {
         self.labels.contains_key(labels::SILENT)
     }
 
+    /// Returns whether this proxy has the [`labels::STARTING`] label.
+    pub fn is_starting(&self) -> bool {
+        self.labels.contains_key(labels::STARTING)
+    }
+
     /// Returns whether this Dataplane is only an endpoint, which no proxy connects as.
     pub fn is_mirror(&self) -> bool {
         self.labels.contains_key(labels::MIRROR_OF)
@@ -228,6 +233,9 @@ pub mod labels {
     pub const SOURCE_CLUSTER: &str = "higuma.io/source-cluster";
     /// The namespace of the Kubernetes object that a resource comes from.
     pub const SOURCE_NAMESPACE: &str = "higuma.io/source-namespace";
+    /// Set by a zone on a ZoneEgress whose Envoy is not listening yet. It receives no traffic while
+    /// another egress can serve it.
+    pub const STARTING: &str = "higuma.io/starting";
     /// Set to `true` by a user, so that a write replaces a resource that has another source.
     pub const TAKE_OVER: &str = "higuma.io/take-over";
     pub const ZONE: &str = "kuma.io/zone";

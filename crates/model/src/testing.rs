@@ -18,7 +18,7 @@ use serde_json::Value;
 use crate::resource::{Labels, Owner, Resource, Timestamp};
 use crate::spec::{
     Admin, AvailableService, CaBackend, Dataplane, Gateway, Inbound, Mesh, Mtls, Outbound,
-    SERVICE_TAG, Selector, Tags, Vip, Zone, ZoneIngress, ZoneStatus,
+    SERVICE_TAG, Selector, Tags, Vip, Zone, ZoneEgress, ZoneIngress, ZoneStatus,
 };
 use crate::{
     ClusterId, Document, Key, Kind, KindSpec, Role, SecretBytes, Snapshot, Spec, canonical_spec,
@@ -84,6 +84,14 @@ pub fn zone_ingress(name: &str) -> Builder<ZoneIngress> {
     ingress.spec.networking.address = "192.168.0.1".to_owned();
     ingress.spec.networking.port = 10_001;
     ingress
+}
+
+/// Builds a ZoneEgress at port 10002 of `address`.
+pub fn zone_egress(name: &str, address: &str) -> Builder<ZoneEgress> {
+    let mut egress: Builder<ZoneEgress> = builder(name);
+    egress.spec.networking.address = address.to_owned();
+    egress.spec.networking.port = 10_002;
+    egress
 }
 
 pub fn zone(name: &str) -> Builder<Zone> {
@@ -257,6 +265,11 @@ impl Builder<Mesh> {
 
     pub fn locality_aware(mut self) -> Self {
         self.spec.routing.get_or_insert_default().locality_aware_load_balancing = true;
+        self
+    }
+
+    pub fn zone_egress(mut self) -> Self {
+        self.spec.routing.get_or_insert_default().zone_egress = true;
         self
     }
 }

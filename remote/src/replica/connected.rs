@@ -30,6 +30,8 @@ pub(crate) struct ConnectedProxy {
     /// Advertised inbound addresses.
     pub(crate) addresses: Arc<[Address]>,
     pub(crate) connected: Timestamp,
+    /// Whether this is an egress whose Envoy is not listening yet.
+    pub(crate) starting: bool,
     /// Whether the proxy is leaving. It is removed from the mesh, but its stream stays open.
     pub(crate) leaving: bool,
 }
@@ -48,6 +50,7 @@ impl ConnectedProxy {
             verified,
             report: None,
             connected,
+            starting: false,
             leaving: false,
         }
     }
@@ -364,6 +367,17 @@ impl ConnectionGuard {
     pub(super) fn verified(&self) -> Option<Arc<VerifiedProxy>> {
         let proxies = self.proxies.proxies.borrow();
         Some(proxies.get(&self.key).filter(|it| it.stream == self.stream)?.verified.clone())
+    }
+
+    /// Records that the proxy's Envoy is listening, unless a newer stream has replaced this one.
+    pub(super) fn mark_listening(&self) {
+        self.proxies.proxies.send_if_modified(|proxies| {
+            match proxies.get_mut(&self.key) {
+                Some(proxy) if proxy.stream == self.stream => proxy.starting = false,
+                _ => return false,
+            }
+            true
+        });
     }
 
     /// Returns false once a newer stream has replaced this one.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
-use higuma_model::Rejection;
+use higuma_model::{Kind, Rejection};
 use higuma_xds::{Dependencies, PlanState, Proxy, Session, Versions, unwritable_log};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
@@ -72,6 +72,8 @@ pub(crate) struct ProxyStream {
     authn_error: Option<AuthnError>,
     /// An earlier stream has configured the proxy.
     resumed: bool,
+    /// See [`ConnectedProxy::starting`].
+    starting: bool,
     /// The clock skew warning that was last reported.
     skew: Option<String>,
     /// Whether Envoy's responses have changed the allowed patches or logs since the last plan.
@@ -121,7 +123,10 @@ impl ProxyStream {
         admit(&zone, &document)?;
         let addresses = zone.admit(&verified, &instance).map_err(register_status)?;
         inbound.charge_storage(&document)?;
-        let proxy = ConnectedProxy::verified(random(), instance, verified.clone(), now());
+        let resumed = !first.initial_resource_versions.is_empty();
+        let starting = key.kind() == Kind::ZoneEgress && !resumed;
+        let mut proxy = ConnectedProxy::verified(random(), instance, verified.clone(), now());
+        proxy.starting = starting;
         let connection = zone.connected.register(proxy, &addresses).map_err(register_status)?;
         tracing::info!(proxy = %key, "proxy connected");
         inbound.connected(&key);
@@ -140,7 +145,8 @@ impl ProxyStream {
             credential_timer: credential_timer(),
             authn_error: verified.principal().failure().cloned(),
             verified,
-            resumed: !first.initial_resource_versions.is_empty(),
+            resumed,
+            starting,
             skew: None,
             needs_plan: false,
             applied: None,
@@ -232,6 +238,10 @@ impl ProxyStream {
         let sent = self.session.on_request(request);
         self.out.extend(sent.map_err(|error| Status::invalid_argument(error.to_string()))?);
         self.inbound.charge_subscriptions(request, &self.session)?;
+        if self.starting && self.session.are_listeners_warm() {
+            self.starting = false;
+            self.connection.mark_listening();
+        }
         self.record_acks();
         Ok(())
     }

@@ -163,6 +163,12 @@ impl Session {
         self.target.is_some() && order::is_synced(self)
     }
 
+    /// Returns whether the client has responded to its listeners, and to their routes, filters and
+    /// secrets. A new Envoy starts listening before it sends the last of these responses.
+    pub fn are_listeners_warm(&self) -> bool {
+        order::are_listeners_warm(self)
+    }
+
     /// Returns the rejected resources that have not changed since, ordered by type and name.
     pub fn nacks(&self) -> Vec<Nack> {
         let rejected = |kind: ResourceType| {

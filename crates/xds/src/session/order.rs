@@ -69,15 +69,25 @@ pub(super) fn next_update(session: &mut Session, kind: ResourceType) -> Update {
 
 /// Returns whether the client has accepted or rejected everything that a new host name needs.
 fn can_serve(session: &Session) -> bool {
-    let is_settled = |kind: ResourceType| {
-        let client = session.subscription(kind);
-        !client.awaits_ack()
-            && client.is_settled(|encoded| readiness(session, encoded) == Readiness::Blocked)
-    };
     session.subscription(ResourceType::Listener).is_subscribed()
         && [ResourceType::Listener, ResourceType::Route, ResourceType::Filter]
             .into_iter()
-            .all(is_settled)
+            .all(|kind| is_settled(session, kind))
+}
+
+/// Returns whether the client has accepted or rejected its listeners and everything that they wait
+/// for while warming.
+pub(super) fn are_listeners_warm(session: &Session) -> bool {
+    !session.subscription(ResourceType::Listener).awaits_first()
+        && can_serve(session)
+        && is_settled(session, ResourceType::Secret)
+}
+
+/// Returns whether the client has accepted or rejected every resource of a type that can be sent.
+fn is_settled(session: &Session, kind: ResourceType) -> bool {
+    let client = session.subscription(kind);
+    !client.awaits_ack()
+        && client.is_settled(|encoded| readiness(session, encoded) == Readiness::Blocked)
 }
 
 /// Returns whether the client has all desired resources and no other listeners.

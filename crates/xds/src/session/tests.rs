@@ -191,6 +191,30 @@ fn initial_sync() {
 }
 
 #[test]
+fn listeners_are_warm_after_the_responses_to_their_routes_and_secrets() {
+    let mut config = config("", "l>/r", "r");
+    config.secrets = secrets(&["identity"]);
+    let mut session = Session::new();
+    session.on_config(config, at_version(1));
+    let cds = session.request(subscribe(Cds, &[]));
+    session.request(ack(&cds[0]));
+    assert!(!session.are_listeners_warm(), "the listeners were not requested");
+
+    // Envoy subscribes to the dependencies of a listener before it acknowledges the listener.
+    let lds = session.request(subscribe(Lds, &[]));
+    assert!(!session.are_listeners_warm(), "the listeners are in flight");
+    let rds = session.request(subscribe(Rds, &["r"]));
+    let sds = session.request(subscribe(Sds, &["identity"]));
+    session.request(ack(&lds[0]));
+    assert!(!session.are_listeners_warm(), "the route is in flight");
+    session.request(nack(&rds[0], "invalid"));
+    assert!(!session.are_listeners_warm(), "the secret is in flight");
+
+    session.request(ack(&sds[0]));
+    assert!(session.are_listeners_warm(), "a rejection also ends the warming");
+}
+
+#[test]
 fn responds_to_empty_wildcard_and_missing_name() {
     let mut session = Session::new();
     session.on_config(Config::default(), at_version(1));

@@ -23,11 +23,28 @@ pub(crate) struct Egress {
     pub(crate) key: Key,
     pub(crate) address: Address,
     pub(crate) silent: bool,
+    /// Whether its Envoy is not listening yet.
+    pub(crate) starting: bool,
 }
 
 impl World {
     pub(crate) fn egresses(&self) -> &Arc<[Egress]> {
         &self.egresses
+    }
+
+    /// Returns the egresses that receive traffic.
+    ///
+    /// One that is starting would refuse connections and be ejected as an outlier, for longer than
+    /// it takes to start. It is included only if no other is connected, because Envoy retries a
+    /// refused connection, but not a request without endpoints.
+    pub(super) fn published_egresses(&self) -> Arc<[Egress]> {
+        let is_serving = |egress: &Egress| !egress.starting && !egress.silent;
+        if !self.egresses.iter().any(is_serving) {
+            return self.egresses.clone();
+        }
+
+        let started = self.egresses.iter().filter(|egress| !egress.starting);
+        started.cloned().collect()
     }
 
     /// Returns whether a mesh's traffic leaves this zone only through its egresses.
@@ -53,6 +70,7 @@ impl World {
                 key: key.clone(),
                 address: (ips[0], networking.port),
                 silent: resource.is_silent(),
+                starting: resource.is_starting(),
             })
         };
         let new = resource.map(parse).transpose();

@@ -195,16 +195,16 @@ pub(super) fn add_egresses(
     zone: &str,
 ) {
     for external in externals.iter().filter(|external| !external.is_elsewhere(zone)) {
-        for (index, Egress { key, address: (address, port), silent }) in egresses.iter().enumerate()
-        {
+        for (index, egress) in egresses.iter().enumerate() {
+            let (address, port) = egress.address;
             let instance = Instance {
-                dataplane: key.clone(),
-                address: *address,
-                port: *port,
+                dataplane: egress.key.clone(),
+                address,
+                port,
                 service_port: 0,
                 tags: Arc::new(external.tags.clone()),
                 ready: true,
-                silent: *silent,
+                silent: egress.silent,
             };
             members.insert((external.key.clone(), index), instance);
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_kubernetes::POD_UID_LABEL;
+use higuma_model::resource::labels;
 use higuma_model::spec::{DataplaneInsight, DiscoverySubscription, Presence};
 use higuma_model::vip::Services;
 use higuma_model::{
@@ -227,7 +228,14 @@ impl Planner<'_> {
         // The addresses were validated when the stream opened.
         let (strict, disable_mtls, loopback) = (false, false, Loopback::Allowed);
         let admission = Admission { snapshot, role, id, now, strict, disable_mtls, loopback };
-        match admission.register(self.document(key, proxy)) {
+        let mut document = self.document(key, proxy);
+        if proxy.starting {
+            document.labels.insert(labels::STARTING.to_owned(), "true".to_owned());
+        } else {
+            // A pod's document may be a copy of the stored one.
+            document.labels.remove(labels::STARTING);
+        }
+        match admission.register(document) {
             Ok(admitted) => {
                 if let Some(transaction) = admitted.transaction {
                     let operations = &transaction.operations;

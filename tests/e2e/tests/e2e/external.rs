@@ -211,11 +211,32 @@ async fn check_egress(lab: &Lab) -> Result<()> {
         })
         .await?;
     }
+
+    // Retries usually hide a refused connection from the application, so count them at its proxy.
+    let failures_before = failed_connections(lab, "web").await?;
     for node in ["egress-east", "egress-east-2"] {
         lab.stop(node).await?;
         load.wait_for("web", "api", 20).await?;
         lab.start(node).await?;
     }
+    eventually("the restarted egress receives traffic", || async {
+        let pattern = "^cluster.default_partner.upstream_cx_total";
+        let counters = lab.envoy_stats("egress-east-2", pattern).await?;
+        ensure!(counters.values().sum::<u64>() > 0, "{counters:?}");
+        Ok(())
+    })
+    .await?;
     load.wait_for("web", "partner", 50).await?;
-    load.finish().await.map(drop)
+    load.finish().await?;
+
+    let failures = failed_connections(lab, "web").await? - failures_before;
+    ensure!(failures == 0, "{failures} connections failed during the restart of the egresses");
+    Ok(())
+}
+
+/// Returns the number of a proxy's failed attempts to connect to any endpoint.
+async fn failed_connections(lab: &Lab, node: &str) -> Result<u64> {
+    let counters = lab.envoy_stats(node, "upstream_cx_connect_fail$").await?;
+    ensure!(!counters.is_empty(), "{node} has no counters of failed connections");
+    Ok(counters.values().sum())
 }

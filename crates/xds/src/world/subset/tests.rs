@@ -1,4 +1,5 @@
-use higuma_model::testing::{dataplane, mesh, snapshot, zone_ingress, zone_status};
+use higuma_model::resource::labels;
+use higuma_model::testing::{dataplane, mesh, snapshot, zone_egress, zone_ingress, zone_status};
 use higuma_model::{Loopback, Owner, Resource};
 
 use super::*;
@@ -93,7 +94,7 @@ fn zone_status_affects_only_its_endpoints() {
 }
 
 fn silent(mut proxy: Resource) -> Resource {
-    proxy.labels.insert(higuma_model::resource::labels::SILENT.to_owned(), "true".to_owned());
+    proxy.labels.insert(labels::SILENT.to_owned(), "true".to_owned());
     proxy
 }
 
@@ -118,6 +119,42 @@ fn silent_proxies_are_tried_last() {
     ] {
         let state = snapshot([test_mesh(false)].into_iter().chain(resources));
         assert_eq!(localities(&World::new("east", Loopback::Denied, &state)), expected);
+    }
+}
+
+#[test]
+fn starting_egress_receives_traffic_only_if_no_other_is_connected() {
+    struct Case {
+        /// The label of each egress. Their addresses are 10.2.0.1, 10.2.0.2 and so on.
+        labels: &'static [Option<&'static str>],
+        endpoints: &'static [&'static str],
+    }
+    const STARTING: Option<&str> = Some(labels::STARTING);
+    const SILENT: Option<&str> = Some(labels::SILENT);
+
+    let cases = [
+        Case { labels: &[None, None], endpoints: &["10.2.0.1", "10.2.0.2"] },
+        Case { labels: &[None, STARTING], endpoints: &["10.2.0.1"] },
+        Case { labels: &[STARTING], endpoints: &["10.2.0.1"] },
+        Case { labels: &[SILENT, STARTING], endpoints: &["10.2.0.1", "10.2.0.2"] },
+    ];
+    for case in cases {
+        let mesh = mesh("default").mtls("ca").zone_egress();
+        let mut resources = vec![mesh.resource(Owner::Global, 1), api_ingress("west", 1)];
+        for (number, label) in (1..).zip(case.labels) {
+            let mut egress = zone_egress(&format!("egress-{number}"), &format!("10.2.0.{number}"));
+            if let Some(label) = label {
+                egress = egress.label(label, "true");
+            }
+            resources.push(egress.resource(Owner::zone("east"), 1));
+        }
+
+        let world = World::new("east", Loopback::Denied, &snapshot(resources));
+        let service = world.mesh("default").unwrap().service("api").unwrap();
+        let subset = service.subset(&Tags::new());
+        let endpoints = subset.endpoints.localities.values().flatten();
+        let addresses: Vec<_> = endpoints.map(|endpoint| endpoint.address.to_string()).collect();
+        assert_eq!(addresses, case.endpoints, "{:?}", case.labels);
     }
 }
 
