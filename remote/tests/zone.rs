@@ -28,6 +28,8 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[path = "zone/delivery.rs"]
 mod delivery;
+#[path = "zone/egress.rs"]
+mod egress;
 #[path = "zone/expiry.rs"]
 mod expiry;
 #[path = "zone/identity.rs"]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use higuma_api::check::{Check, Checks, Finding, Status};
 use higuma_api::cluster::{Cluster, Member};
-use higuma_api::progress::{Notice, Propagation, ZoneProgress};
+use higuma_api::progress::{Laggard, Notice, Propagation, ZoneProgress};
 use higuma_api::query::{Query, QueryError, RetainedResources, Versions, ZoneHealth};
 use higuma_model::spec::ZoneInsight;
 use higuma_model::{Key, Kind, Role, Snapshot, unmatched_references};
@@ -495,23 +495,26 @@ fn credentials(notices: Vec<Notice>) -> Vec<Finding> {
     notices.into_iter().map(describe).collect()
 }
 
+/// Reports a proxy that has a fault or no configuration. One that is only behind is normal during
+/// a change.
+fn laggard(zone: &str, proxy: &Laggard) -> Option<Finding> {
+    let reason = match proxy.reason.as_str() {
+        "" if proxy.version > 0 => return None,
+        "" => "has not accepted its configuration yet",
+        reason => reason,
+    };
+    let status = if reason.contains("rejected") { Status::Fail } else { Status::Warning };
+    let message = match proxy.mesh.as_str() {
+        "" => format!("proxy {} in zone {zone}: {reason}", proxy.name),
+        mesh => format!("proxy {} of mesh {mesh} in zone {zone}: {reason}", proxy.name),
+    };
+    Some(finding(status, message, ""))
+}
+
 fn proxies(propagation: &Propagation) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, zone) in &propagation.zones {
-        for proxy in zone.laggards.iter().filter(|proxy| !proxy.reason.is_empty()) {
-            let status =
-                if proxy.reason.contains("rejected") { Status::Fail } else { Status::Warning };
-            let mesh = if proxy.mesh.is_empty() {
-                String::new()
-            } else {
-                format!(" of mesh {}", proxy.mesh)
-            };
-            findings.push(finding(
-                status,
-                format!("proxy {}{mesh} in zone {name}: {}", proxy.name, proxy.reason),
-                "",
-            ));
-        }
+        findings.extend(zone.laggards.iter().filter_map(|proxy| laggard(name, proxy)));
         let message =
             format!("zone {name} has {} registered proxies that are not connected", zone.silent);
         findings.extend((zone.silent > 1).then(|| {
@@ -552,5 +555,19 @@ mod tests {
 
         assert_eq!(finding.status, Status::Unknown);
         assert!(finding.message.contains("zone east did not report"), "{}", finding.message);
+    }
+
+    #[test]
+    fn reports_proxy_without_configuration_but_not_one_that_is_behind() {
+        let starting = Laggard { name: "egress-1".to_owned(), ..Laggard::default() };
+        let finding = laggard("east", &starting).expect("a finding");
+        assert_eq!(finding.status, Status::Warning);
+        assert_eq!(
+            finding.message,
+            "proxy egress-1 in zone east: has not accepted its configuration yet"
+        );
+
+        let behind = Laggard { version: 7, ..starting };
+        assert!(laggard("east", &behind).is_none());
     }
 }

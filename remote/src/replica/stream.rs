@@ -12,7 +12,7 @@ use std::time::Duration;
 use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
-use higuma_model::{Kind, Rejection};
+use higuma_model::{Key, Kind, Rejection};
 use higuma_xds::{Dependencies, PlanState, Proxy, Session, Versions, unwritable_log};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
@@ -124,7 +124,7 @@ impl ProxyStream {
         let addresses = zone.admit(&verified, &instance).map_err(register_status)?;
         inbound.charge_storage(&document)?;
         let resumed = !first.initial_resource_versions.is_empty();
-        let starting = key.kind() == Kind::ZoneEgress && !resumed;
+        let starting = key.kind() == Kind::ZoneEgress && (!resumed || was_starting(&zone, &key));
         let mut proxy = ConnectedProxy::verified(random(), instance, verified.clone(), now());
         proxy.starting = starting;
         let connection = zone.connected.register(proxy, &addresses).map_err(register_status)?;
@@ -371,6 +371,11 @@ impl Drop for ProxyStream {
         self.zone.agents.leave(&self.agent);
         tracing::info!(proxy = %self.proxy.key, "proxy disconnected");
     }
+}
+
+/// Returns whether a proxy's earlier stream, at any replica, closed before its Envoy was listening.
+fn was_starting(zone: &Zone, key: &Key) -> bool {
+    zone.store.snapshot().get(key).is_some_and(|stored| stored.is_starting())
 }
 
 fn credential_timer() -> Interval {

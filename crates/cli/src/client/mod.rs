@@ -12,7 +12,7 @@ pub(crate) mod call;
 pub(crate) mod context;
 pub(crate) mod trust;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, ETAG, RETRY_AFTER};
@@ -46,8 +46,27 @@ pub(crate) struct Client {
     timeout: Duration,
     /// Index of the server that responded last. The next request tries it first.
     preferred: AtomicUsize,
+    /// Whether any server has accepted a connection, which shows that the addresses are right.
+    has_connected: AtomicBool,
     /// Whether to print each request.
     pub(crate) is_verbose: bool,
+}
+
+/// The limits of one request's attempts.
+struct Retries {
+    /// Timeout of one attempt.
+    attempt_timeout: Duration,
+    /// Time for which failed rounds are repeated.
+    timeout: Duration,
+    on_unreachable: OnUnreachable,
+}
+
+/// What to do when no server can be reached.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnUnreachable {
+    Fail,
+    /// Retry if a server was reachable earlier, because it may be restarting.
+    AwaitRestart,
 }
 
 /// The outcome of a request to one server.
@@ -104,7 +123,14 @@ impl Client {
             .user_agent(concat!("higuma/", env!("CARGO_PKG_VERSION")))
             .build()
             .map_err(|error| format!("failed to create HTTP client: {}", call::reason(&error)))?;
-        Ok(Self { http, servers, timeout, preferred: AtomicUsize::new(0), is_verbose: false })
+        Ok(Self {
+            http,
+            servers,
+            timeout,
+            preferred: AtomicUsize::new(0),
+            has_connected: AtomicBool::new(false),
+            is_verbose: false,
+        })
     }
 
     pub(crate) fn servers(&self) -> &[Url] {
@@ -113,31 +139,57 @@ impl Client {
 
     /// Sends the request to each server in turn until one responds.
     pub(crate) async fn send(&self, request: &Request) -> Result<ApiResponse, CallError> {
-        // An equal share for each server, so that one that hangs leaves time for the others.
-        let share = self.timeout / u32::try_from(self.servers.len()).unwrap_or(1);
-        self.send_with_retries(request, share, RETRY_TIMEOUT.min(self.timeout)).await
+        let retries = Retries {
+            attempt_timeout: self.timeout_per_server(),
+            timeout: RETRY_TIMEOUT.min(self.timeout),
+            on_unreachable: OnUnreachable::Fail,
+        };
+        self.send_with_retries(request, &retries).await
     }
 
-    /// Like [`send`](Self::send), for an operation of many round trips. An attempt that times out
-    /// cancels the server's work, so each gets the whole timeout. Unavailable servers are retried
-    /// for at least `retry_timeout`.
+    /// Like [`send`](Self::send), but retries servers that are unavailable or restarting for at
+    /// least `retry_timeout`.
+    pub(crate) async fn send_when_available(
+        &self,
+        request: &Request,
+        retry_timeout: Duration,
+    ) -> Result<ApiResponse, CallError> {
+        let retries = Retries {
+            attempt_timeout: self.timeout_per_server(),
+            timeout: retry_timeout,
+            on_unreachable: OnUnreachable::AwaitRestart,
+        };
+        self.send_with_retries(request, &retries).await
+    }
+
+    /// Like [`send_when_available`](Self::send_when_available), for an operation of many round
+    /// trips. An attempt that times out cancels the server's work, so each gets the whole timeout.
     pub(crate) async fn send_slow(
         &self,
         request: &Request,
         retry_timeout: Duration,
     ) -> Result<ApiResponse, CallError> {
-        self.send_with_retries(request, self.timeout, retry_timeout).await
+        let retries = Retries {
+            attempt_timeout: self.timeout,
+            timeout: retry_timeout,
+            on_unreachable: OnUnreachable::AwaitRestart,
+        };
+        self.send_with_retries(request, &retries).await
+    }
+
+    /// Returns an equal share of the timeout, so that a server that hangs leaves time for the others.
+    fn timeout_per_server(&self) -> Duration {
+        self.timeout / u32::try_from(self.servers.len()).unwrap_or(1)
     }
 
     async fn send_with_retries(
         &self,
         request: &Request,
-        share: Duration,
-        retry_timeout: Duration,
+        retries: &Retries,
     ) -> Result<ApiResponse, CallError> {
         let started = Instant::now();
-        let deadline = started + self.timeout.max(retry_timeout);
-        let retry_timeout = retry_timeout.max(self.timeout / 3);
+        let deadline = started + self.timeout.max(retries.timeout);
+        let retry_timeout = retries.timeout.max(self.timeout / 3);
         let mut attempts: Vec<Attempt> = Vec::new();
         let mut unknown = false;
         loop {
@@ -145,8 +197,11 @@ impl Client {
             let round_started = Instant::now();
             let mut retry_after: Option<Duration> = None;
             for server in self.server_order() {
-                let timeout = self.attempt_timeout(request, share, deadline);
+                let timeout = self.attempt_timeout(request, retries.attempt_timeout, deadline);
                 let outcome = self.attempt(&self.servers[server], request, timeout).await;
+                if !matches!(outcome, Outcome::Failed(_)) {
+                    self.has_connected.store(true, Ordering::Relaxed);
+                }
                 let is_answered = matches!(outcome, Outcome::Busy(..));
                 let reason = match outcome {
                     Outcome::Success(mut response) => {
@@ -180,6 +235,11 @@ impl Client {
                 let server = address::display(&self.servers[server]);
                 attempts.push(Attempt { server, reason, is_answered });
             }
+            if retries.on_unreachable == OnUnreachable::AwaitRestart
+                && self.has_connected.load(Ordering::Relaxed)
+            {
+                retry_after = retry_after.max(Some(RETRY_DELAY));
+            }
             let delay = retry_after.unwrap_or(RETRY_TIMEOUT).min(Duration::from_secs(1));
             // A round that is cut short would turn "nothing was changed" into an unknown outcome.
             let has_time = Instant::now() + delay + round_started.elapsed() < deadline;
@@ -190,23 +250,6 @@ impl Client {
                 });
             }
             tokio::time::sleep(delay).await;
-        }
-    }
-
-    /// Like [`send`](Self::send), but waits up to `timeout` for an unavailable server to return.
-    pub(crate) async fn send_when_available(
-        &self,
-        request: &Request,
-        timeout: Duration,
-    ) -> Result<ApiResponse, CallError> {
-        let deadline = Instant::now() + timeout;
-        loop {
-            match self.send(request).await {
-                Err(CallError::Unavailable { .. }) if Instant::now() < deadline => {
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-                result => return result,
-            }
         }
     }
 

@@ -201,16 +201,39 @@ async fn interrupted_read_is_retried() {
 }
 
 #[tokio::test]
-async fn waits_for_only_server_to_return() {
+async fn read_waits_for_only_server_to_return() {
     let server = FakeServer::serve(vec![Action::Hangup, Action::Hangup, Action::Hangup, OK]);
     let client = client(&[server.addr]);
     let request = Request::get(&["_cluster"]);
 
-    let error = client.send_when_available(&request, Duration::ZERO).await.unwrap_err();
+    let error = client.send(&request).await.unwrap_err();
     assert!(matches!(error, CallError::Unavailable { .. }), "{error}");
 
     client.send_when_available(&request, Duration::from_secs(300)).await.unwrap();
     assert_eq!(server.requests().len(), 4);
+}
+
+#[tokio::test]
+async fn slow_operation_waits_for_server_that_was_reachable() {
+    let server = FakeServer::serve(vec![OK]);
+    let client = client(&[server.addr]);
+    client.send(&put()).await.unwrap();
+    server.requests();
+
+    let started = Instant::now();
+    let error = client.send_slow(&put(), Duration::from_secs(2)).await.unwrap_err();
+    assert!(matches!(error, CallError::Unavailable { .. }), "{error}");
+    assert!(started.elapsed() >= Duration::from_secs(1), "refused connections are retried");
+}
+
+#[tokio::test]
+async fn slow_operation_does_not_wait_for_wrong_address() {
+    let client = client(&[higuma_testkit::free_addr()]);
+    let request = put();
+
+    let sent = client.send_slow(&request, Duration::from_secs(3600));
+    let result = tokio::time::timeout(Duration::from_secs(60), sent).await.expect("no retries");
+    assert!(matches!(result, Err(CallError::Unavailable { .. })));
 }
 
 #[tokio::test]

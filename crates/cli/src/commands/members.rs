@@ -147,7 +147,7 @@ impl NewNode<'_> {
         let (started, mut last_report) = (Instant::now(), None);
         let mut initial_version = None;
         loop {
-            let cluster = poll_status(client).await?;
+            let cluster = poll_status(client, timeout.saturating_sub(started.elapsed())).await?;
             let version = cluster["version"].as_u64().unwrap_or_default();
             let version = *initial_version.get_or_insert(version);
             let learner = member(&cluster, self.id);
@@ -216,9 +216,9 @@ async fn fetch_status(client: &Client) -> Result<Value, Failure> {
 }
 
 /// Fetches the status during a change, which outlasts a restart of the server.
-async fn poll_status(client: &Client) -> Result<Value, Failure> {
+async fn poll_status(client: &Client, remaining: Duration) -> Result<Value, Failure> {
     let request = Request::get(&["_cluster"]);
-    match client.send_when_available(&request, RETRY_TIMEOUT).await {
+    match client.send_when_available(&request, remaining.min(RETRY_TIMEOUT)).await {
         Ok(response) => Ok(response.body),
         Err(error) => {
             let mut failure = Failure::from(error);

@@ -8,7 +8,9 @@ use higuma_model::{Key, Resource};
 use super::refresh::Stale;
 use super::service::Service;
 use super::sni_routes::{Fallback, SniRoute, subsets_by_sni};
-use super::subset::{Endpoint, Endpoints, Localities, Preference, remote_endpoints};
+use super::subset::{
+    Endpoint, Endpoints, LAST_RESORT_EGRESS, Localities, Preference, remote_endpoints,
+};
 use super::update::decode;
 use super::{MeshWorld, World};
 use crate::plan::Address;
@@ -22,29 +24,13 @@ const LOCALITY: &str = "egress";
 pub(crate) struct Egress {
     pub(crate) key: Key,
     pub(crate) address: Address,
-    pub(crate) silent: bool,
-    /// Whether its Envoy is not listening yet.
-    pub(crate) starting: bool,
+    /// Whether it is silent or not listening yet, and therefore tried last.
+    pub(crate) is_last_resort: bool,
 }
 
 impl World {
     pub(crate) fn egresses(&self) -> &Arc<[Egress]> {
         &self.egresses
-    }
-
-    /// Returns the egresses that receive traffic.
-    ///
-    /// One that is starting would refuse connections and be ejected as an outlier, for longer than
-    /// it takes to start. It is included only if no other is connected, because Envoy retries a
-    /// refused connection, but not a request without endpoints.
-    pub(super) fn published_egresses(&self) -> Arc<[Egress]> {
-        let is_serving = |egress: &Egress| !egress.starting && !egress.silent;
-        if !self.egresses.iter().any(is_serving) {
-            return self.egresses.clone();
-        }
-
-        let started = self.egresses.iter().filter(|egress| !egress.starting);
-        started.cloned().collect()
     }
 
     /// Returns whether a mesh's traffic leaves this zone only through its egresses.
@@ -69,8 +55,7 @@ impl World {
             Ok(Egress {
                 key: key.clone(),
                 address: (ips[0], networking.port),
-                silent: resource.is_silent(),
-                starting: resource.is_starting(),
+                is_last_resort: resource.is_silent() || resource.is_starting(),
             })
         };
         let new = resource.map(parse).transpose();
@@ -126,7 +111,7 @@ impl Service {
 }
 
 /// Replaces the ingresses of other zones with the egresses, which choose among them. The egresses take
-/// the priority and the total weight of the best ones.
+/// the priority and the total weight of the best ones. One that is silent or starting comes last.
 pub(super) fn through(
     remote: &Localities,
     egresses: &[Egress],
@@ -137,13 +122,16 @@ pub(super) fn through(
         remote.iter().filter(|((priority, _), _)| priority == best).flat_map(|(_, all)| all);
     let total: u64 = ingresses.clone().map(|ingress| ingress.weight).sum();
     let are_degraded = ingresses.clone().all(|ingress| ingress.degraded);
-    let endpoints =
-        egresses.iter().filter(|egress| !is_used(egress.address)).map(|egress| Endpoint {
-            address: egress.address.0,
-            port: egress.address.1,
-            weight: (total / egresses.len() as u64).max(1),
-            degraded: are_degraded || egress.silent,
-        });
-    let endpoints: Vec<_> = endpoints.collect();
-    (!endpoints.is_empty()).then(|| ((*best, LOCALITY.into()), endpoints)).into_iter().collect()
+    let serving = egresses.iter().filter(|egress| !egress.is_last_resort).count();
+    let weight = (total / serving.max(1) as u64).max(1);
+
+    let mut localities = Localities::new();
+    for egress in egresses.iter().filter(|egress| !is_used(egress.address)) {
+        let (address, port) = egress.address;
+        let degraded = are_degraded || egress.is_last_resort;
+        let priority = if egress.is_last_resort { LAST_RESORT_EGRESS } else { *best };
+        let endpoints = localities.entry((priority, LOCALITY.into())).or_default();
+        endpoints.push(Endpoint { address, port, weight, degraded });
+    }
+    localities
 }

@@ -204,7 +204,7 @@ pub(super) fn add_egresses(
                 service_port: 0,
                 tags: Arc::new(external.tags.clone()),
                 ready: true,
-                silent: egress.silent,
+                silent: egress.is_last_resort,
             };
             members.insert((external.key.clone(), index), instance);
         }

@@ -252,7 +252,7 @@ impl World {
         let (settings, omitted) = (self.settings(mesh_name, mesh), mesh.omitted_hosts.clone());
         let externals = mesh.externals_of((mesh_name, &self.zone), name);
         let mut members = mesh.members.get(name).cloned().unwrap_or_default();
-        let egresses = settings.uses_egress.then(|| self.published_egresses());
+        let egresses = settings.uses_egress.then(|| self.egresses.clone());
         add_egresses(&mut members, &externals, &egresses.clone().unwrap_or_default(), &self.zone);
         let mut service = match mesh.catalog.port(name) {
             Some(port) => Service::for_port(port, &settings, members, omitted),

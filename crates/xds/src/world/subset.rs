@@ -346,7 +346,9 @@ fn remote_localities(
 /// Envoy priorities. Traffic spills to the next level if one has too few healthy endpoints.
 const PRIMARY: u32 = 0;
 const FAILOVER: u32 = 1;
-const LAST_RESORT: u32 = u32::MAX;
+const LAST_RESORT: u32 = u32::MAX - 1;
+/// A working egress is preferred even if the zones behind it are a last resort themselves.
+pub(super) const LAST_RESORT_EGRESS: u32 = u32::MAX;
 
 /// Renumbers priorities, which Envoy requires to be contiguous from 0.
 pub(super) fn compact_priorities(localities: Localities) -> Localities {

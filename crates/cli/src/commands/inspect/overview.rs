@@ -55,17 +55,9 @@ fn header(kind: Kind) -> &'static [&'static str] {
         Kind::Zone => {
             &["NAME", "STATUS", "ENABLED", "VERSION", "CURRENT", "CONNECTED", "HIGUMA", "AGE"]
         }
-        Kind::ZoneEgress => &[
-            "NAME",
-            "ZONE",
-            "ADDRESS",
-            "STATUS",
-            "VERSION",
-            "CURRENT",
-            "CONNECTED",
-            "AGE",
-            "REASON",
-        ],
+        Kind::ZoneEgress => {
+            &["NAME", "ZONE", "ADDRESS", "STATUS", "VERSION", "CURRENT", "CONNECTED", "AGE"]
+        }
         Kind::ZoneIngress => {
             &["NAME", "ZONE", "ADVERTISED", "STATUS", "VERSION", "CURRENT", "CONNECTED", "AGE"]
         }
@@ -154,7 +146,7 @@ fn zone_proxy_row(item: &Value, now: OffsetDateTime) -> Vec<String> {
         (Some(Value::String(address)), Some(port)) => format!("{address}:{port}"),
         _ => "-".to_owned(),
     };
-    let row = [
+    vec![
         display_name(item),
         zone(item),
         advertised,
@@ -163,9 +155,7 @@ fn zone_proxy_row(item: &Value, now: OffsetDateTime) -> Vec<String> {
         current(item),
         insight.connected(now),
         age(item, now),
-    ];
-    let reason = || item["higuma"]["reason"].as_str().unwrap_or_default().to_owned();
-    row.into_iter().chain(is_egress.then(reason)).collect()
+    ]
 }
 
 fn age(item: &Value, now: OffsetDateTime) -> String {
@@ -289,6 +279,14 @@ mod tests {
             row(Kind::ZoneIngress, &ingress),
             ["in", "-", "127.77.1.2:10001", "Unknown", "-", "-", "-", "-"]
         );
+    }
+
+    #[test]
+    fn egress_has_one_reason_column() {
+        let egress = json!({"name": "out", "zoneEgress": {}, "higuma": {"reason": "slow"}});
+        let table = table(Kind::ZoneEgress, &[egress], OffsetDateTime::UNIX_EPOCH);
+        assert_eq!(table.matches("REASON").count(), 1, "{table}");
+        assert_eq!(table.matches("slow").count(), 1, "{table}");
     }
 
     #[test]

@@ -123,24 +123,30 @@ fn silent_proxies_are_tried_last() {
 }
 
 #[test]
-fn starting_egress_receives_traffic_only_if_no_other_is_connected() {
+fn starting_and_silent_egresses_are_tried_last() {
     struct Case {
-        /// The label of each egress. Their addresses are 10.2.0.1, 10.2.0.2 and so on.
+        /// The label of each egress, if it has one.
         labels: &'static [Option<&'static str>],
-        endpoints: &'static [&'static str],
+        west: ZoneStatus,
+        expected: &'static str,
     }
     const STARTING: Option<&str> = Some(labels::STARTING);
     const SILENT: Option<&str> = Some(labels::SILENT);
 
     let cases = [
-        Case { labels: &[None, None], endpoints: &["10.2.0.1", "10.2.0.2"] },
-        Case { labels: &[None, STARTING], endpoints: &["10.2.0.1"] },
-        Case { labels: &[STARTING], endpoints: &["10.2.0.1"] },
-        Case { labels: &[SILENT, STARTING], endpoints: &["10.2.0.1", "10.2.0.2"] },
+        Case { labels: &[None, None], west: ACTIVE, expected: "0 egress" },
+        Case { labels: &[None, STARTING], west: ACTIVE, expected: "0 egress, 1 egress?" },
+        Case { labels: &[SILENT, None], west: ACTIVE, expected: "0 egress, 1 egress?" },
+        Case { labels: &[None, STARTING], west: OFFLINE, expected: "0 egress?, 1 egress?" },
+        Case { labels: &[STARTING], west: ACTIVE, expected: "0 egress?" },
     ];
     for case in cases {
         let mesh = mesh("default").mtls("ca").zone_egress();
-        let mut resources = vec![mesh.resource(Owner::Global, 1), api_ingress("west", 1)];
+        let mut resources = vec![
+            mesh.resource(Owner::Global, 1),
+            api_ingress("west", 1),
+            zone_status("west", case.west, 2),
+        ];
         for (number, label) in (1..).zip(case.labels) {
             let mut egress = zone_egress(&format!("egress-{number}"), &format!("10.2.0.{number}"));
             if let Some(label) = label {
@@ -150,11 +156,7 @@ fn starting_egress_receives_traffic_only_if_no_other_is_connected() {
         }
 
         let world = World::new("east", Loopback::Denied, &snapshot(resources));
-        let service = world.mesh("default").unwrap().service("api").unwrap();
-        let subset = service.subset(&Tags::new());
-        let endpoints = subset.endpoints.localities.values().flatten();
-        let addresses: Vec<_> = endpoints.map(|endpoint| endpoint.address.to_string()).collect();
-        assert_eq!(addresses, case.endpoints, "{:?}", case.labels);
+        assert_eq!(localities(&world), case.expected, "{:?}", case.labels);
     }
 }
 
