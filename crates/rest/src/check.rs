@@ -92,7 +92,7 @@ async fn measure(api: &Api) -> Result<Measurement, ApiError> {
         ),
         summarize(
             "storage",
-            "the members have the same state, and free disk space",
+            "no member's state has diverged, and the members have free disk space",
             [storage(&cluster), quota(api, &state)].concat(),
         ),
         summarize("clocks", "the clocks of all control planes agree", clocks),

@@ -71,11 +71,22 @@ pub(crate) enum CallError {
     )]
     Unavailable { request: String, is_write: bool, attempts: Vec<Attempt> },
     #[error(
-        "{request}: outcome unknown:{}\nCheck the result with `higuma get`, or run the \
+        "{request}: outcome unknown:{}\nCheck the result with {}, or run the \
          command again; it is safe to retry.",
-        format_attempts(attempts)
+        format_attempts(attempts),
+        result_command(request)
     )]
     OutcomeUnknown { request: String, attempts: Vec<Attempt> },
+}
+
+/// Names the command that shows whether a request took effect.
+fn result_command(request: &str) -> &'static str {
+    if request.contains(" /_cluster") {
+        // A node that has removed itself no longer responds.
+        "`higuma cluster status` at a running member"
+    } else {
+        "`higuma get`"
+    }
 }
 
 fn format_attempts(attempts: &[Attempt]) -> String {

@@ -474,4 +474,4 @@ async fn read_body(mut response: Response) -> Result<Vec<u8>, String> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

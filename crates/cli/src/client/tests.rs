@@ -11,15 +11,15 @@ use super::*;
 use crate::failure::{Exit, Failure};
 
 /// A server that handles each connection with the next scripted action and records the requests.
-struct FakeServer {
-    addr: SocketAddr,
+pub(crate) struct FakeServer {
+    pub(crate) addr: SocketAddr,
     requests: mpsc::Receiver<String>,
     thread: JoinHandle<()>,
 }
 
 /// The action that a [`FakeServer`] takes for one request.
 #[derive(Clone)]
-enum Action {
+pub(crate) enum Action {
     Respond(&'static str, &'static str),
     /// Reads the request and closes the connection, leaving the outcome unknown to the client.
     Hangup,
@@ -45,7 +45,7 @@ const INVALID: Action = Action::Respond(
 );
 
 impl FakeServer {
-    fn serve(script: Vec<Action>) -> Self {
+    pub(crate) fn serve(script: Vec<Action>) -> Self {
         let listener = TcpListener::bind((higuma_testkit::loopback(), 0)).unwrap();
         let addr = listener.local_addr().unwrap();
         let (sender, requests) = mpsc::channel();
@@ -97,7 +97,7 @@ impl FakeServer {
     }
 }
 
-fn client(servers: &[SocketAddr]) -> Client {
+pub(crate) fn client(servers: &[SocketAddr]) -> Client {
     higuma_serve::install_crypto_provider();
     let servers: Vec<_> = servers.iter().map(ToString::to_string).collect();
     Client::new(address::parse_all(&servers).unwrap(), Duration::from_secs(5), &Trust::default())

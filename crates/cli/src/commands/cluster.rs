@@ -126,7 +126,7 @@ fn common_cluster_version(cluster: &Value) -> Option<u64> {
 
 async fn transfer_leader(args: &TransferArgs) -> Result<(), Failure> {
     let client = Session::open(&args.connection)?.client;
-    let before = client.send(&Request::get(&["_cluster"])).await?.body["leader"].clone();
+    let before = members::fetch_status(&client).await?["leader"].clone();
     let body = args.to.map_or_else(|| json!({}), |to| json!({"to": to}));
     let after =
         members::send_change(&client, &Request::post(&["_cluster", "leader"], body)).await?.body;

@@ -74,24 +74,29 @@ pub(super) async fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
 
 pub(super) async fn remove(args: &RemoveArgs) -> Result<(), Failure> {
     let client = Session::open(&args.connection)?.client;
-    let mut request = Request::get(&["_cluster", "members", &args.id.to_string()]);
-    request.method = Method::DELETE;
-
-    let change = match send_change(&client, &request).await {
-        Ok(response) => response.body,
-        // An earlier attempt may have removed the node.
-        Err(CallError::Rejected(rejection)) if rejection.retried => {
-            let cluster = fetch_status(&client).await?;
-            if member(&cluster, args.id).is_some() {
-                return Err(CallError::Rejected(rejection).into());
-            }
-            json!({"voters": voters(&cluster)})
-        }
-        Err(error) => return Err(error.into()),
-    };
+    let change = remove_member(&client, args.id).await?;
     print(with_quorum(&format!("node {} removed", args.id), &change))?;
     print_removal_hint(args.id);
     Ok(())
+}
+
+/// Removes a member, and returns a response that lists the remaining voters.
+async fn remove_member(client: &Client, id: u64) -> Result<Value, Failure> {
+    let was_member = member(&fetch_status(client).await?, id).is_some();
+
+    let request = Request::new(Method::DELETE, &["_cluster", "members", &id.to_string()]);
+    match send_change(client, &request).await {
+        Ok(response) => Ok(response.body),
+        // An earlier attempt may have removed the node.
+        Err(CallError::Rejected(rejection)) if rejection.retried && was_member => {
+            let cluster = fetch_status(client).await?;
+            if member(&cluster, id).is_some() {
+                return Err(CallError::Rejected(rejection).into());
+            }
+            Ok(json!({"voters": voters(&cluster)}))
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// A node that is joining the cluster.
@@ -123,7 +128,7 @@ impl NewNode<'_> {
 
         // Another operator may have promoted or removed the node.
         let mut failure = Failure::from(error);
-        if let Ok(cluster) = fetch_status(client).await
+        if let Ok(cluster) = client.fetch::<Value>(&Request::get(&["_cluster"])).await
             && member(&cluster, self.id).is_some_and(|node| node["votes"] == false)
         {
             failure.message = format!("{}\n{}", failure.message, self.resume_hint(&cluster));
@@ -211,11 +216,13 @@ impl NewNode<'_> {
     }
 }
 
-async fn fetch_status(client: &Client) -> Result<Value, Failure> {
-    Ok(client.send(&Request::get(&["_cluster"])).await?.body)
+/// Fetches the status before or after a step of a change, and retries like that step.
+pub(super) async fn fetch_status(client: &Client) -> Result<Value, Failure> {
+    let request = Request::get(&["_cluster"]);
+    Ok(client.send_when_available(&request, RETRY_TIMEOUT).await?.body)
 }
 
-/// Fetches the status during a change, which outlasts a restart of the server.
+/// Fetches the status while a node catches up, for which `remaining` time is left.
 async fn poll_status(client: &Client, remaining: Duration) -> Result<Value, Failure> {
     let request = Request::get(&["_cluster"]);
     match client.send_when_available(&request, remaining.min(RETRY_TIMEOUT)).await {
@@ -290,6 +297,38 @@ fn print_addition_hint(id: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::tests::{Action, FakeServer, client};
+
+    const THREE_MEMBERS: Action = Action::Respond(
+        "200 OK",
+        r#"{"members": [{"id": 1, "votes": true}, {"id": 2, "votes": true}, {"id": 3, "votes": true}]}"#,
+    );
+    const TWO_MEMBERS: Action = Action::Respond(
+        "200 OK",
+        r#"{"members": [{"id": 1, "votes": true}, {"id": 2, "votes": true}]}"#,
+    );
+    const NOT_A_MEMBER: Action = Action::Respond(
+        "409 Conflict",
+        r#"{"title": "Conflict", "detail": "node 3 is not a member; members are 1, 2"}"#,
+    );
+
+    #[tokio::test]
+    async fn removal_succeeds_although_its_response_was_lost() {
+        let script = vec![THREE_MEMBERS, Action::Hangup, NOT_A_MEMBER, TWO_MEMBERS];
+        let server = FakeServer::serve(script);
+
+        let change = remove_member(&client(&[server.addr]), 3).await.unwrap();
+        assert_eq!(change, json!({"voters": [1, 2]}));
+    }
+
+    #[tokio::test]
+    async fn removal_of_unknown_node_fails_although_a_response_was_lost() {
+        let script = vec![TWO_MEMBERS, Action::Hangup, NOT_A_MEMBER, TWO_MEMBERS];
+        let server = FakeServer::serve(script);
+
+        let failure = remove_member(&client(&[server.addr]), 3).await.unwrap_err();
+        assert!(failure.message.contains("node 3 is not a member"), "{}", failure.message);
+    }
 
     #[test]
     fn describes_quorum() {
