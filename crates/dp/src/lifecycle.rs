@@ -41,6 +41,9 @@ const SHUTDOWN_STEPS: Duration = LEAVE_TIMEOUT
     .saturating_add(STOP_TIMEOUT);
 /// Extra time for graceful shutdown, on top of the timeouts of its steps.
 const SHUTDOWN_MARGIN: Duration = Duration::from_secs(10);
+/// How long the service manager is kept waiting for an egress's Envoy. An outage of the control
+/// plane must not exceed systemd's default startup timeout of 90 s.
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The component name in `/ready`.
 const ENVOY: &str = "envoy";
 
@@ -104,7 +107,10 @@ pub async fn run_proxy(
     let ports =
         Ports::acquire(listeners(&document).into_iter().chain(vip_listener).collect()).await?;
     let ports = ports.except_redirected(&document);
-    listen::notify_ready();
+    // A sidecar may be started before its mesh exists, so its start must not wait for Envoy.
+    if document.kind != Kind::ZoneEgress {
+        listen::notify_ready();
+    }
     tracing::info!(
         kind = %document.kind, mesh = document.mesh, name = document.name,
         envoy = binary.version.version, diagnostics = %listener.local_addr()?, "starting proxy"
@@ -193,9 +199,24 @@ impl Proxy {
             tokio::select! {
                 result = self.start(ports, &request, &metrics) => result,
                 error = self.agent.maintain(&request, &self.readiness, &metrics) => Err(error),
+                never = self.notify_when_listening(), if self.document.kind == Kind::ZoneEgress => {
+                    match never {}
+                }
             }
         };
         tokio::join!(biased; self.agent.persist(&request, &stopped), run).1
+    }
+
+    /// Completes `systemctl start` once Envoy is listening, so that the next egress can be restarted.
+    async fn notify_when_listening(&self) -> Infallible {
+        let mut envoy_ready = self.agent.status.envoy_ready.subscribe();
+        let listening = envoy_ready.wait_for(|is_ready| *is_ready);
+        if tokio::time::timeout(NOTIFY_TIMEOUT, listening).await.is_err() {
+            tracing::warn!("Envoy is not listening after {NOTIFY_TIMEOUT:?}; see /ready");
+        }
+
+        listen::notify_ready();
+        std::future::pending().await
     }
 
     /// Obtains the bootstrap, then runs Envoy and the relay.

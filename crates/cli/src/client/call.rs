@@ -22,6 +22,8 @@ pub(crate) struct Request {
     /// The `Idempotency-Key` sent with every attempt, so that the request is applied only once.
     pub(crate) key: Option<String>,
     pub(super) is_inspection: bool,
+    /// Whether the request may be sent again after an unknown outcome.
+    pub(super) is_repeatable: bool,
 }
 
 /// A successful response.
@@ -139,6 +141,7 @@ impl Request {
             body: None,
             key: None,
             is_inspection: false,
+            is_repeatable: true,
         }
     }
 
@@ -181,6 +184,11 @@ impl Request {
     /// whole timeout.
     pub(crate) fn inspection(self) -> Self {
         Self { is_inspection: true, ..self }
+    }
+
+    /// Marks a write that would take effect again if it were repeated.
+    pub(crate) fn at_most_once(self) -> Self {
+        Self { is_repeatable: false, ..self }
     }
 
     pub(crate) fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {

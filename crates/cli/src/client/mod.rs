@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! connect error or 503     ─► no effect: try the next server
-//! interrupted write or 504 ─► outcome unknown: warn, then retry with the same Idempotency-Key,
+//! interrupted, 502 or 504  ─► outcome unknown: warn, then retry with the same Idempotency-Key,
 //!                             so the write is applied once and returns its original response
 //! any other response       ─► final
 //! ```
@@ -219,6 +219,12 @@ impl Client {
                     Outcome::Busy(reason, delay) => {
                         retry_after = retry_after.max(Some(delay.unwrap_or(RETRY_DELAY)));
                         reason
+                    }
+                    Outcome::Unknown(reason) if !request.is_repeatable => {
+                        let server = address::display(&self.servers[server]);
+                        attempts.push(Attempt { server, reason, is_answered });
+                        let request = request.summary();
+                        return Err(CallError::OutcomeUnknown { request, attempts });
                     }
                     Outcome::Unknown(reason) => {
                         unknown = true;
@@ -453,7 +459,9 @@ impl ResponseHead {
             Rejection::parse(self.status, json.as_ref(), &text, address::display(server));
         match self.status {
             StatusCode::SERVICE_UNAVAILABLE => Outcome::Busy(rejection.detail, self.retry_after),
-            StatusCode::GATEWAY_TIMEOUT => Outcome::Unknown(rejection.detail),
+            StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => {
+                Outcome::Unknown(rejection.detail)
+            }
             _ => Outcome::Rejected(rejection),
         }
     }

@@ -91,7 +91,7 @@ impl FakeServer {
     }
 
     /// Waits for the script to finish and returns the recorded requests.
-    fn requests(self) -> Vec<String> {
+    pub(crate) fn requests(self) -> Vec<String> {
         self.thread.join().unwrap();
         self.requests.iter().collect()
     }

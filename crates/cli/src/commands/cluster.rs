@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{Session, force_new, members, secrets};
 use crate::args::{ClusterCommand, StatusArgs, TransferArgs};
-use crate::client::{Client, Request};
+use crate::client::{CallError, Client, Request};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, note, print, table};
 
@@ -126,20 +126,47 @@ fn common_cluster_version(cluster: &Value) -> Option<u64> {
 
 async fn transfer_leader(args: &TransferArgs) -> Result<(), Failure> {
     let client = Session::open(&args.connection)?.client;
-    let before = members::fetch_status(&client).await?["leader"].clone();
-    let body = args.to.map_or_else(|| json!({}), |to| json!({"to": to}));
-    let after =
-        members::send_change(&client, &Request::post(&["_cluster", "leader"], body)).await?.body;
-    match after["leader"] == before {
-        true => print(format!("node {before} is already the leader")),
-        false => {
-            print(format!(
-                "leadership transferred from node {before} to node {}",
-                after["leader"]
-            ))?;
-            note("next: run `higuma cluster status` to check replication");
-            Ok(())
+    let Transfer { from, to } = request_transfer(&client, args.to).await?;
+    if from == args.to && from.is_some() {
+        return print(format!("node {to} is already the leader"));
+    }
+
+    match from.filter(|from| *from != to) {
+        Some(from) => print(format!("leadership transferred from node {from} to node {to}"))?,
+        None => print(format!("leadership transferred to node {to}"))?,
+    }
+    note("next: run `higuma cluster status` to check replication");
+    Ok(())
+}
+
+/// The leaders before and after a transfer.
+#[derive(Debug, PartialEq, Eq)]
+struct Transfer {
+    from: Option<u64>,
+    to: u64,
+}
+
+async fn request_transfer(client: &Client, target: Option<u64>) -> Result<Transfer, Failure> {
+    let from = members::fetch_status(client).await?["leader"].as_u64();
+
+    let path = ["_cluster", "leader"];
+    let request = match target {
+        Some(target) => Request::post(&path, json!({"to": target})),
+        None => Request::post(&path, json!({})).at_most_once(),
+    };
+    match members::send_change(client, &request).await {
+        Ok(response) => match response.body["leader"].as_u64() {
+            Some(to) => Ok(Transfer { from, to }),
+            None => Err(Failure::error("the response names no leader")),
+        },
+        Err(error @ CallError::OutcomeUnknown { .. }) if target.is_none() && from.is_some() => {
+            let status = members::fetch_status(client).await;
+            match status.ok().and_then(|status| status["leader"].as_u64()) {
+                Some(to) if Some(to) != from => Ok(Transfer { from, to }),
+                _ => Err(error.into()),
+            }
         }
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -278,6 +305,28 @@ fn format_size(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::tests::{Action, FakeServer, client};
+
+    const LEADER_1: Action = Action::Respond("200 OK", r#"{"leader": 1}"#);
+    const LEADER_2: Action = Action::Respond("200 OK", r#"{"leader": 2}"#);
+
+    #[tokio::test]
+    async fn transfer_without_target_is_not_repeated() {
+        let server = FakeServer::serve(vec![LEADER_1, Action::Hangup, LEADER_2]);
+
+        let transfer = request_transfer(&client(&[server.addr]), None).await.unwrap();
+        assert_eq!(transfer, Transfer { from: Some(1), to: 2 });
+        assert_eq!(server.requests(), ["GET /_cluster", "POST /_cluster/leader", "GET /_cluster"]);
+    }
+
+    #[tokio::test]
+    async fn transfer_is_unknown_if_gateway_fails_and_leader_stays() {
+        let bad_gateway = Action::Respond("502 Bad Gateway", "");
+        let server = FakeServer::serve(vec![LEADER_1, bad_gateway, LEADER_1]);
+
+        let failure = request_transfer(&client(&[server.addr]), None).await.unwrap_err();
+        assert_eq!(failure.exit, Exit::OutcomeUnknown, "{}", failure.message);
+    }
 
     #[test]
     fn healthy_requires_leader_and_caught_up_nodes() {

@@ -1,6 +1,7 @@
 //! External services, with and without zone egresses.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use higuma_e2e::*;
 use http_body_util::Full;
@@ -8,6 +9,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::server::WebPkiClientVerifier;
+use tokio::net::{TcpStream, UnixDatagram};
 use tokio::task::JoinSet;
 
 use crate::support::{Authority, ExecExt as _, assert_omits};
@@ -232,6 +234,26 @@ async fn check_egress(lab: &Lab) -> Result<()> {
     let failures = failed_connections(lab, "web").await? - failures_before;
     ensure!(failures == 0, "{failures} connections failed during the restart of the egresses");
     Ok(())
+}
+
+#[tokio::test]
+async fn egress_notifies_systemd_once_it_listens() -> Result<()> {
+    let topology = Topology::new().globals(1).zone("east", 1).egress("east");
+    let lab = Lab::loopback(topology.manifests(&[MTLS_MESH])).await?;
+    lab.stop("egress-east").await?;
+
+    let path = lab.dir().join("notify.sock");
+    let systemd = UnixDatagram::bind(&path)?;
+    lab.configure("egress-east", Settings::new().env("NOTIFY_SOCKET", path.display()))?;
+    lab.spawn("egress-east").await?;
+
+    let mut message = [0; 64];
+    let length =
+        tokio::time::timeout(Duration::from_secs(120), systemd.recv(&mut message)).await??;
+    assert_eq!(message[..length].trim_ascii(), b"READY=1");
+    let listener = lab.local("egress-east", port::EGRESS)?.address;
+    TcpStream::connect(listener).await.context("the egress is not listening")?;
+    lab.finish()
 }
 
 /// Returns the number of a proxy's failed attempts to connect to any endpoint.
