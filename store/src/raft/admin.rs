@@ -47,7 +47,7 @@ impl RaftNode {
             return AdminOutcome::NotLeader(leader);
         }
         if to == Some(local) {
-            return AdminOutcome::Done(local);
+            return self.transfer_to_self().await;
         }
 
         let candidates = match self.transfer_candidates(to).await {
@@ -74,6 +74,24 @@ impl RaftNode {
             Err(_) => AdminOutcome::Unknown(format!(
                 "node {target} did not become leader within {} ms",
                 timeout.as_millis()
+            )),
+        }
+    }
+
+    /// Commits a test write, because a leader that is partitioned does not learn of its successor.
+    async fn transfer_to_self(&self) -> AdminOutcome {
+        let command = codec::encode_compact(0).expect("invariant: a number can be encoded");
+        let result = self.propose(command, self.timers.leader_timeout()).await;
+
+        let leader = self.leader();
+        if leader != Some(self.node()) {
+            return AdminOutcome::NotLeader(leader);
+        }
+        match result {
+            ProposalResult::Applied { .. } => AdminOutcome::Done(self.node()),
+            _ => AdminOutcome::Unavailable(format!(
+                "node {} could not confirm its leadership with a test write",
+                self.node()
             )),
         }
     }

@@ -290,6 +290,16 @@ async fn writes_resume_after_transfer_to_partitioned_node() {
     cluster.stores[&new_leader].write(&put_numbered(1)).await.expect("two members form a quorum");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn partitioned_leader_does_not_confirm_a_transfer_to_itself() {
+    let cluster = Cluster::new().await;
+    let leader = cluster.leader().await;
+    cluster.partitioned.send_replace(Partition::Node(leader));
+
+    let transfer = cluster.stores[&leader].transfer_leader(Some(leader)).await;
+    transfer.expect_err("the other members can elect a new leader");
+}
+
 /// Waits until `store` reports that the cluster tolerates this many failures.
 async fn wait_for_tolerance(store: &Store, failures: u32) -> ClusterHealth {
     let health = async || store.cluster().await.health;

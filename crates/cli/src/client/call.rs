@@ -79,6 +79,14 @@ pub(crate) enum CallError {
         result_command(request)
     )]
     OutcomeUnknown { request: String, attempts: Vec<Attempt> },
+    /// The outcome of a request that is sent [at most once](Request::at_most_once) is unknown.
+    #[error(
+        "{request}: outcome unknown:{}\nCheck the result with {} before you run the command \
+         again, because it would take effect again.",
+        format_attempts(attempts),
+        result_command(request)
+    )]
+    NotRepeated { request: String, attempts: Vec<Attempt> },
 }
 
 /// Names the command that shows whether a request took effect.
@@ -123,7 +131,9 @@ impl From<CallError> for Failure {
         let exit = match error {
             CallError::Rejected(_) => Exit::Failed,
             CallError::Unavailable { .. } => Exit::Unavailable,
-            CallError::OutcomeUnknown { .. } => Exit::OutcomeUnknown,
+            CallError::OutcomeUnknown { .. } | CallError::NotRepeated { .. } => {
+                Exit::OutcomeUnknown
+            }
         };
         Self::new(exit, error.to_string())
     }

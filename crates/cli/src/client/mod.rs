@@ -224,7 +224,7 @@ impl Client {
                         let server = address::display(&self.servers[server]);
                         attempts.push(Attempt { server, reason, is_answered });
                         let request = request.summary();
-                        return Err(CallError::OutcomeUnknown { request, attempts });
+                        return Err(CallError::NotRepeated { request, attempts });
                     }
                     Outcome::Unknown(reason) => {
                         unknown = true;

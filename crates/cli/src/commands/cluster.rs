@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{Session, force_new, members, secrets};
 use crate::args::{ClusterCommand, StatusArgs, TransferArgs};
-use crate::client::{CallError, Client, Request};
+use crate::client::{Client, Request};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, note, print, table};
 
@@ -154,19 +154,10 @@ async fn request_transfer(client: &Client, target: Option<u64>) -> Result<Transf
         Some(target) => Request::post(&path, json!({"to": target})),
         None => Request::post(&path, json!({})).at_most_once(),
     };
-    match members::send_change(client, &request).await {
-        Ok(response) => match response.body["leader"].as_u64() {
-            Some(to) => Ok(Transfer { from, to }),
-            None => Err(Failure::error("the response names no leader")),
-        },
-        Err(error @ CallError::OutcomeUnknown { .. }) if target.is_none() && from.is_some() => {
-            let status = members::fetch_status(client).await;
-            match status.ok().and_then(|status| status["leader"].as_u64()) {
-                Some(to) if Some(to) != from => Ok(Transfer { from, to }),
-                _ => Err(error.into()),
-            }
-        }
-        Err(error) => Err(error.into()),
+    let response = members::send_change(client, &request).await?;
+    match response.body["leader"].as_u64() {
+        Some(to) => Ok(Transfer { from, to }),
+        None => Err(Failure::error("the response names no leader")),
     }
 }
 
@@ -308,24 +299,17 @@ mod tests {
     use crate::client::tests::{Action, FakeServer, client};
 
     const LEADER_1: Action = Action::Respond("200 OK", r#"{"leader": 1}"#);
-    const LEADER_2: Action = Action::Respond("200 OK", r#"{"leader": 2}"#);
 
     #[tokio::test]
     async fn transfer_without_target_is_not_repeated() {
-        let server = FakeServer::serve(vec![LEADER_1, Action::Hangup, LEADER_2]);
+        for lost_response in [Action::Hangup, Action::Respond("502 Bad Gateway", "")] {
+            let server = FakeServer::serve(vec![LEADER_1, lost_response]);
 
-        let transfer = request_transfer(&client(&[server.addr]), None).await.unwrap();
-        assert_eq!(transfer, Transfer { from: Some(1), to: 2 });
-        assert_eq!(server.requests(), ["GET /_cluster", "POST /_cluster/leader", "GET /_cluster"]);
-    }
-
-    #[tokio::test]
-    async fn transfer_is_unknown_if_gateway_fails_and_leader_stays() {
-        let bad_gateway = Action::Respond("502 Bad Gateway", "");
-        let server = FakeServer::serve(vec![LEADER_1, bad_gateway, LEADER_1]);
-
-        let failure = request_transfer(&client(&[server.addr]), None).await.unwrap_err();
-        assert_eq!(failure.exit, Exit::OutcomeUnknown, "{}", failure.message);
+            let failure = request_transfer(&client(&[server.addr]), None).await.unwrap_err();
+            assert_eq!(failure.exit, Exit::OutcomeUnknown, "{}", failure.message);
+            assert!(failure.message.contains("would take effect again"), "{}", failure.message);
+            assert_eq!(server.requests(), ["GET /_cluster", "POST /_cluster/leader"]);
+        }
     }
 
     #[test]
