@@ -94,6 +94,8 @@ fn result_command(request: &str) -> &'static str {
     if request.contains(" /_cluster") {
         // A node that has removed itself no longer responds.
         "`higuma cluster status` at a running member"
+    } else if request.contains(" /tokens/") {
+        "`higuma token keys`"
     } else {
         "`higuma get`"
     }

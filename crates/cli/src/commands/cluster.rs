@@ -147,14 +147,13 @@ struct Transfer {
 }
 
 async fn request_transfer(client: &Client, target: Option<u64>) -> Result<Transfer, Failure> {
-    let from = members::fetch_status(client).await?["leader"].as_u64();
-
     let path = ["_cluster", "leader"];
     let request = match target {
         Some(target) => Request::post(&path, json!({"to": target})),
         None => Request::post(&path, json!({})).at_most_once(),
     };
     let response = members::send_change(client, &request).await?;
+    let from = response.body["before"].as_u64();
     match response.body["leader"].as_u64() {
         Some(to) => Ok(Transfer { from, to }),
         None => Err(Failure::error("the response names no leader")),
@@ -298,17 +297,15 @@ mod tests {
     use super::*;
     use crate::client::tests::{Action, FakeServer, client};
 
-    const LEADER_1: Action = Action::Respond("200 OK", r#"{"leader": 1}"#);
-
     #[tokio::test]
     async fn transfer_without_target_is_not_repeated() {
         for lost_response in [Action::Hangup, Action::Respond("502 Bad Gateway", "")] {
-            let server = FakeServer::serve(vec![LEADER_1, lost_response]);
+            let server = FakeServer::serve(vec![lost_response]);
 
             let failure = request_transfer(&client(&[server.addr]), None).await.unwrap_err();
             assert_eq!(failure.exit, Exit::OutcomeUnknown, "{}", failure.message);
             assert!(failure.message.contains("would take effect again"), "{}", failure.message);
-            assert_eq!(server.requests(), ["GET /_cluster", "POST /_cluster/leader"]);
+            assert_eq!(server.requests(), ["POST /_cluster/leader"]);
         }
     }
 

@@ -217,7 +217,7 @@ impl NewNode<'_> {
 }
 
 /// Fetches the status before or after a step of a change, and retries like that step.
-pub(super) async fn fetch_status(client: &Client) -> Result<Value, Failure> {
+async fn fetch_status(client: &Client) -> Result<Value, Failure> {
     let request = Request::get(&["_cluster"]);
     Ok(client.send_when_available(&request, RETRY_TIMEOUT).await?.body)
 }

@@ -148,7 +148,8 @@ pub(crate) async fn token(args: &TokenArgs) -> Result<(), Failure> {
         TokenCommand::RotateKey { kind: kind_flags, connection } => {
             let path = TokenKind::from_flags(kind_flags).path(&[KEYS]);
             let session = Session::open(connection)?;
-            let created = session.client.send(&Request::new(Method::POST, &path)).await?.body;
+            let request = Request::new(Method::POST, &path).at_most_once();
+            let created = session.client.send(&request).await?.body;
             let kid = created["kid"].as_str().unwrap_or_default();
             print(format!(
                 "key {kid} is now the active signing key; existing tokens remain valid \
@@ -179,7 +180,7 @@ async fn replace_keys(
     connection: &Connection,
 ) -> Result<(), Failure> {
     let client = Session::open(connection)?.client;
-    let request = Request::new(Method::POST, &kind.path(&["_replace-keys"]));
+    let request = Request::new(Method::POST, &kind.path(&["_replace-keys"])).at_most_once();
     let replaced: ReplacedKeys = client.fetch(&request).await?;
 
     let summary = format!(
