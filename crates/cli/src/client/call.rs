@@ -22,8 +22,17 @@ pub(crate) struct Request {
     /// The `Idempotency-Key` sent with every attempt, so that the request is applied only once.
     pub(crate) key: Option<String>,
     pub(super) is_inspection: bool,
-    /// Whether the request may be sent again after an unknown outcome.
-    pub(super) is_repeatable: bool,
+    pub(super) effect: Effect,
+}
+
+/// What a request does, which decides whether it is sent again after an unknown outcome.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effect {
+    Read,
+    /// A write that is safe to repeat.
+    RepeatableWrite,
+    /// A write that may take effect again, so it is sent at most once.
+    SingleWrite,
 }
 
 /// A successful response.
@@ -48,7 +57,6 @@ pub(crate) struct Rejection {
     /// Validation errors, as (field, reason) pairs.
     pub(crate) fields: Vec<(String, String)>,
     pub(crate) server: String,
-    pub(crate) retried: bool,
 }
 
 /// A failed attempt on one server.
@@ -72,33 +80,14 @@ pub(crate) enum CallError {
         hint(attempts)
     )]
     Unavailable { request: String, is_write: bool, attempts: Vec<Attempt> },
+    #[error("{request}: outcome unknown:{}\n{advice}", format_attempts(attempts))]
+    OutcomeUnknown { request: String, attempts: Vec<Attempt>, advice: String },
+    /// A retry was rejected, possibly because an earlier attempt had taken effect.
     #[error(
-        "{request}: outcome unknown:{}\nCheck the result with {}, or run the \
-         command again; it is safe to retry.",
-        format_attempts(attempts),
-        result_command(request)
+        "{request}: outcome unknown: the first attempt may have taken effect, and the retry was \
+         rejected:\n  {rejection}\nCheck {check}."
     )]
-    OutcomeUnknown { request: String, attempts: Vec<Attempt> },
-    /// The outcome of a request that is sent [at most once](Request::at_most_once) is unknown.
-    #[error(
-        "{request}: outcome unknown:{}\nCheck the result with {} before you run the command \
-         again, because it would take effect again.",
-        format_attempts(attempts),
-        result_command(request)
-    )]
-    NotRepeated { request: String, attempts: Vec<Attempt> },
-}
-
-/// Names the command that shows whether a request took effect.
-fn result_command(request: &str) -> &'static str {
-    if request.contains(" /_cluster") {
-        // A node that has removed itself no longer responds.
-        "`higuma cluster status` at a running member"
-    } else if request.contains(" /tokens/") {
-        "`higuma token keys`"
-    } else {
-        "`higuma get`"
-    }
+    RetryRejected { request: String, rejection: Box<Rejection>, check: &'static str },
 }
 
 fn format_attempts(attempts: &[Attempt]) -> String {
@@ -133,7 +122,7 @@ impl From<CallError> for Failure {
         let exit = match error {
             CallError::Rejected(_) => Exit::Failed,
             CallError::Unavailable { .. } => Exit::Unavailable,
-            CallError::OutcomeUnknown { .. } | CallError::NotRepeated { .. } => {
+            CallError::OutcomeUnknown { .. } | CallError::RetryRejected { .. } => {
                 Exit::OutcomeUnknown
             }
         };
@@ -153,16 +142,22 @@ impl Request {
             body: None,
             key: None,
             is_inspection: false,
-            is_repeatable: true,
+            effect: Effect::Read,
         }
     }
 
+    /// Creates a request. As in HTTP, PUT and DELETE are safe to repeat, but POST is not.
     pub(crate) fn new(method: Method, path: &[&str]) -> Self {
-        Self { method, ..Self::get(path) }
+        let effect = match method {
+            Method::GET => Effect::Read,
+            Method::PUT | Method::DELETE => Effect::RepeatableWrite,
+            _ => Effect::SingleWrite,
+        };
+        Self { method, effect, ..Self::get(path) }
     }
 
     pub(crate) fn post(path: &[&str], body: Value) -> Self {
-        Self { method: Method::POST, body: Some(body), ..Self::get(path) }
+        Self::new(Method::POST, path).body(body)
     }
 
     /// Creates a request for one resource.
@@ -171,7 +166,7 @@ impl Request {
             Scope::Global => &[key.kind().path(), key.name()],
             Scope::Mesh => &["meshes", key.mesh(), key.kind().path(), key.name()],
         };
-        Self { method, ..Self::get(path) }
+        Self::new(method, path)
     }
 
     /// Creates a request that lists the resources of a kind, in one mesh or in all meshes.
@@ -195,12 +190,17 @@ impl Request {
     /// Marks a request that changes nothing and may wait for zones, so that each server gets the
     /// whole timeout.
     pub(crate) fn inspection(self) -> Self {
-        Self { is_inspection: true, ..self }
+        Self { is_inspection: true, effect: Effect::Read, ..self }
     }
 
-    /// Marks a write that would take effect again if it were repeated.
-    pub(crate) fn at_most_once(self) -> Self {
-        Self { is_repeatable: false, ..self }
+    /// Asks the server to validate a transaction without applying it.
+    pub(crate) fn dry_run(self) -> Self {
+        Self { effect: Effect::Read, ..self.query("dry-run", "true") }
+    }
+
+    /// Marks a write that is safe to repeat, although it has no idempotency key.
+    pub(crate) fn repeatable(self) -> Self {
+        Self { effect: Effect::RepeatableWrite, ..self }
     }
 
     pub(crate) fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {
@@ -228,7 +228,7 @@ impl Request {
             Failure::error(format!("failed to generate an idempotency key: {error}"))
         })?;
         self.key = Some(hex::encode(random));
-        Ok(self)
+        Ok(self.repeatable())
     }
 
     pub(crate) fn url(&self, server: &Url) -> Url {
@@ -243,12 +243,58 @@ impl Request {
     }
 
     pub(super) fn is_write(&self) -> bool {
-        self.method != Method::GET && !self.is_inspection
+        self.effect != Effect::Read
     }
 
     /// Returns the error for attempts that all failed without effect.
     pub(super) fn unavailable(&self, attempts: Vec<Attempt>) -> CallError {
         CallError::Unavailable { request: self.summary(), is_write: self.is_write(), attempts }
+    }
+
+    /// Returns the error for attempts of which one may have taken effect.
+    pub(super) fn outcome_unknown(&self, attempts: Vec<Attempt>) -> CallError {
+        let check = self.result_source();
+        let advice = if self.effect == Effect::SingleWrite {
+            format!(
+                "Check {check} before you run the command again, because it \
+                 would take effect again."
+            )
+        } else {
+            format!("Check {check}, or run the command again; it is safe to retry.")
+        };
+        CallError::OutcomeUnknown { request: self.summary(), attempts, advice }
+    }
+
+    /// Returns the error for a rejection that follows an attempt with an unknown outcome.
+    pub(super) fn retry_rejected(&self, rejection: Rejection) -> CallError {
+        // The server would have replayed a recorded response, unless it refused the caller first.
+        let is_caller_refused = matches!(
+            rejection.status,
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS
+        );
+        if self.key.is_some() && !is_caller_refused {
+            return CallError::Rejected(rejection);
+        }
+
+        CallError::RetryRejected {
+            request: self.summary(),
+            rejection: Box::new(rejection),
+            check: self.result_source(),
+        }
+    }
+
+    /// Names the command or log that shows whether the request took effect.
+    fn result_source(&self) -> &'static str {
+        let path: Vec<&str> = self.path.iter().map(String::as_str).collect();
+        match path[..] {
+            // A node that has removed itself no longer responds.
+            ["_cluster", ..] => "`higuma cluster status` at a running member",
+            ["tokens", .., "signing-keys" | "_replace-keys"]
+            | ["tokens", .., "signing-keys", _] => "`higuma token keys`",
+            ["tokens", ..] | ["zones", _, "_rotate-cas"] => "the control plane's log",
+            ["zones", _, _] | ["_kds", ..] => "`higuma inspect zones`",
+            _ => "the result with `higuma get`",
+        }
     }
 
     /// Returns the method and path, for use in messages.
@@ -280,7 +326,7 @@ impl Rejection {
             };
             fields.iter().map(parse_field).collect()
         });
-        Self { status, title, detail, fields, server, retried: false }
+        Self { status, title, detail, fields, server }
     }
 }
 

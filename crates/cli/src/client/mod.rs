@@ -1,11 +1,13 @@
 //! REST API client. Any node of a cluster can serve a request, so servers are tried in order.
 //!
 //! ```text
-//! connect error or 503     ─► no effect: try the next server
-//! interrupted, 502 or 504  ─► outcome unknown: warn, then retry with the same Idempotency-Key,
-//!                             so the write is applied once and returns its original response
-//! any other response       ─► final
+//! connect error, or the control plane's 503  ─► no effect: try the next server
+//! interrupted, 504, or a proxy's 5xx         ─► outcome unknown: warn, then retry if that is safe
+//! any other response                         ─► final
 //! ```
+//!
+//! A retry has the same `Idempotency-Key`, so the write is applied once and returns its original
+//! response. A POST without a key is not retried unless it is marked as repeatable.
 
 pub(crate) mod address;
 pub(crate) mod call;
@@ -23,6 +25,7 @@ use tokio::time::Instant;
 
 use crate::failure::Failure;
 use crate::output;
+use call::Effect;
 use trust::{Token, Trust};
 
 pub(crate) use call::{ApiResponse, Attempt, CallError, Rejection, Request};
@@ -79,6 +82,8 @@ enum Outcome {
     Busy(String, Option<Duration>),
     /// The server may have processed the request. This matters only for writes.
     Unknown(String),
+    /// A proxy, such as a load balancer, reported an error. It may have forwarded the request.
+    ProxyError(String),
 }
 
 /// Returns a client builder that loads the system's root certificates only if one of `urls` needs
@@ -209,30 +214,36 @@ impl Client {
                         response.retried = unknown;
                         return Ok(response);
                     }
-                    Outcome::Rejected(mut rejection) => {
+                    Outcome::Rejected(rejection) => {
                         self.preferred.store(server, Ordering::Relaxed);
-                        rejection.retried = unknown;
+                        if unknown {
+                            return Err(request.retry_rejected(rejection));
+                        }
                         return Err(CallError::Rejected(rejection));
                     }
                     Outcome::Failed(reason) => reason,
                     Outcome::Unknown(reason) if !request.is_write() => reason,
+                    Outcome::ProxyError(reason) if !request.is_write() => {
+                        retry_after = retry_after.max(Some(RETRY_DELAY));
+                        reason
+                    }
                     Outcome::Busy(reason, delay) => {
                         retry_after = retry_after.max(Some(delay.unwrap_or(RETRY_DELAY)));
                         reason
                     }
-                    Outcome::Unknown(reason) if !request.is_repeatable => {
+                    Outcome::Unknown(reason) | Outcome::ProxyError(reason)
+                        if request.effect == Effect::SingleWrite =>
+                    {
                         let server = address::display(&self.servers[server]);
                         attempts.push(Attempt { server, reason, is_answered });
-                        let request = request.summary();
-                        return Err(CallError::NotRepeated { request, attempts });
+                        return Err(request.outcome_unknown(attempts));
                     }
-                    Outcome::Unknown(reason) => {
+                    Outcome::Unknown(reason) | Outcome::ProxyError(reason) => {
                         unknown = true;
                         retry_after = retry_after.max(Some(RETRY_DELAY));
                         let server = address::display(&self.servers[server]);
                         output::note(format!(
-                            "warning: {} at {server}: outcome unknown ({reason}); retrying, \
-                             which will not apply it twice",
+                            "warning: {} at {server}: outcome unknown ({reason}); retrying, which is safe",
                             request.summary()
                         ));
                         reason
@@ -251,7 +262,7 @@ impl Client {
             let has_time = Instant::now() + delay + round_started.elapsed() < deadline;
             if retry_after.is_none() || !has_time || started.elapsed() + delay > retry_timeout {
                 return Err(match unknown {
-                    true => CallError::OutcomeUnknown { request: request.summary(), attempts },
+                    true => request.outcome_unknown(attempts),
                     false => request.unavailable(attempts),
                 });
             }
@@ -275,9 +286,10 @@ impl Client {
         match self.attempt(server, request, self.timeout).await {
             Outcome::Success(response) => Ok(response),
             Outcome::Rejected(rejection) => Err(rejection.to_string()),
-            Outcome::Failed(reason) | Outcome::Busy(reason, _) | Outcome::Unknown(reason) => {
-                Err(reason)
-            }
+            Outcome::Failed(reason)
+            | Outcome::Busy(reason, _)
+            | Outcome::Unknown(reason)
+            | Outcome::ProxyError(reason) => Err(reason),
         }
     }
 
@@ -329,7 +341,7 @@ impl Client {
             let url = &self.servers[server];
             let result =
                 tokio::time::timeout(self.timeout, self.build_request(url, request).send()).await;
-            let is_answered = matches!(result, Ok(Ok(_)));
+            let mut is_answered = matches!(result, Ok(Ok(_)));
             let reason = match result {
                 Ok(Ok(response)) => {
                     let head = ResponseHead::from_response(&response);
@@ -342,6 +354,10 @@ impl Client {
                         Outcome::Busy(reason, _)
                         | Outcome::Failed(reason)
                         | Outcome::Unknown(reason) => reason,
+                        Outcome::ProxyError(reason) => {
+                            is_answered = false;
+                            reason
+                        }
                         Outcome::Success(_) => "response stream closed".to_owned(),
                     }
                 }
@@ -457,6 +473,11 @@ impl ResponseHead {
         }
         let rejection =
             Rejection::parse(self.status, json.as_ref(), &text, address::display(server));
+        let is_api_error = json.is_some_and(|body| body["title"].is_string());
+        if self.status.is_server_error() && !is_api_error {
+            return Outcome::ProxyError(rejection.to_string());
+        }
+
         match self.status {
             StatusCode::SERVICE_UNAVAILABLE => Outcome::Busy(rejection.detail, self.retry_after),
             StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => {

@@ -38,6 +38,13 @@ const UNKNOWN: Action = Action::Respond(
     "504 Gateway Timeout",
     r#"{"title":"Outcome unknown","detail":"leadership lost"}"#,
 );
+/// What Envoy answers as a load balancer if it has forwarded the request and got no response.
+const UPSTREAM_RESET: Action = Action::Respond(
+    "503 Service Unavailable",
+    "upstream connect error or disconnect/reset before headers",
+);
+const NOT_FOUND: Action =
+    Action::Respond("404 Not Found", r#"{"title":"Not found","detail":"no such resource"}"#);
 const INVALID: Action = Action::Respond(
     "400 Bad Request",
     r#"{"title":"Could not process a resource","detail":"Resource is not valid",
@@ -125,7 +132,8 @@ async fn tries_servers_in_order() {
 
 #[tokio::test]
 async fn longer_timeout_waits_for_a_longer_election() {
-    const ELECTING: Action = Action::Respond("503 Service Unavailable\r\nRetry-After: 1", "{}");
+    const ELECTING: Action =
+        Action::Respond("503 Service Unavailable\r\nRetry-After: 1", r#"{"title":"No leader"}"#);
     let server = FakeServer::serve(vec![ELECTING, ELECTING, ELECTING, ELECTING, OK]);
     let client = Client { timeout: Duration::from_secs(300), ..client(&[server.addr]) };
     client.send(&put()).await.unwrap();
@@ -189,6 +197,61 @@ async fn failed_retry_reports_unknown_outcome() {
     let text = error.to_string();
     assert!(text.starts_with("PUT /meshes/default: outcome unknown"), "{text}");
     assert_eq!(Failure::from(error).exit, Exit::OutcomeUnknown);
+}
+
+#[tokio::test]
+async fn post_without_idempotency_key_is_not_repeated() {
+    for failure in [Action::Hangup, UNKNOWN, UPSTREAM_RESET] {
+        let server = FakeServer::serve(vec![failure, OK]);
+        let request = Request::post(&["zones", "east", "_rotate-cas"], json!({}));
+
+        let error = client(&[server.addr]).send(&request).await.unwrap_err();
+        let failure = Failure::from(error);
+        assert_eq!(failure.exit, Exit::OutcomeUnknown);
+        assert!(failure.message.contains("would take effect again"), "{}", failure.message);
+    }
+}
+
+#[tokio::test]
+async fn rejected_retry_leaves_outcome_unknown() {
+    let server = FakeServer::serve(vec![Action::Hangup, NOT_FOUND]);
+    let request = Request::new(Method::DELETE, &["tokens", "user", "signing-keys", "1"]);
+
+    let error = client(&[server.addr]).send(&request).await.unwrap_err();
+    let failure = Failure::from(error);
+    assert_eq!(failure.exit, Exit::OutcomeUnknown);
+    assert!(failure.message.contains("no such resource"), "{}", failure.message);
+    assert!(failure.message.contains("`higuma token keys`"), "{}", failure.message);
+}
+
+#[tokio::test]
+async fn rejected_retry_with_idempotency_key_is_final_once_authorized() {
+    let unauthorized = Action::Respond("401 Unauthorized", r#"{"title":"Unauthorized"}"#);
+
+    for (response, exit) in [(NOT_FOUND, Exit::Failed), (unauthorized, Exit::OutcomeUnknown)] {
+        let server = FakeServer::serve(vec![Action::Hangup, response]);
+        let request = put().idempotent().unwrap();
+
+        let error = client(&[server.addr]).send(&request).await.unwrap_err();
+        assert_eq!(Failure::from(error).exit, exit);
+    }
+}
+
+#[tokio::test]
+async fn error_of_load_balancer_does_not_show_that_control_plane_runs() {
+    let server = FakeServer::serve(vec![UPSTREAM_RESET]);
+
+    let error = client(&[server.addr]).open_stream(&Request::get(&["_backup"])).await.unwrap_err();
+    assert!(error.to_string().contains("Check that the control plane is running"), "{error}");
+}
+
+#[tokio::test]
+async fn read_is_retried_after_error_of_load_balancer() {
+    let bad_gateway = Action::Respond("502 Bad Gateway", "<html>nginx</html>");
+    let server = FakeServer::serve(vec![UPSTREAM_RESET, bad_gateway, OK]);
+
+    client(&[server.addr]).send(&Request::get(&["_cluster"])).await.unwrap();
+    assert_eq!(server.requests().len(), 3);
 }
 
 #[tokio::test]

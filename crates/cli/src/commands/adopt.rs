@@ -26,8 +26,9 @@ pub(crate) async fn adopt(args: &AdoptArgs) -> Result<(), Failure> {
     let should_adopt = is_needed && !args.dry_run && (args.yes || confirm_adopt(args)?);
     let mut result = preview.clone();
     if should_adopt {
-        let request =
-            Request::post(&["_kds", "adopt"], preview["offered"].clone()).query("prune", &prune);
+        let request = Request::post(&["_kds", "adopt"], preview["offered"].clone())
+            .query("prune", &prune)
+            .repeatable();
         result["adopted"] = client.send(&request).await?.body["adopted"].clone();
     }
     match args.output {

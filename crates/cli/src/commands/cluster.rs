@@ -128,7 +128,8 @@ async fn transfer_leader(args: &TransferArgs) -> Result<(), Failure> {
     let client = Session::open(&args.connection)?.client;
     let Transfer { from, to } = request_transfer(&client, args.to).await?;
     if from == args.to && from.is_some() {
-        return print(format!("node {to} is already the leader"));
+        // The server's view may have been stale, or an earlier attempt may have moved leadership.
+        return print(format!("node {to} is the leader"));
     }
 
     match from.filter(|from| *from != to) {
@@ -149,8 +150,8 @@ struct Transfer {
 async fn request_transfer(client: &Client, target: Option<u64>) -> Result<Transfer, Failure> {
     let path = ["_cluster", "leader"];
     let request = match target {
-        Some(target) => Request::post(&path, json!({"to": target})),
-        None => Request::post(&path, json!({})).at_most_once(),
+        Some(target) => Request::post(&path, json!({"to": target})).repeatable(),
+        None => Request::post(&path, json!({})),
     };
     let response = members::send_change(client, &request).await?;
     let from = response.body["before"].as_u64();

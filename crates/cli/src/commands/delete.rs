@@ -63,13 +63,6 @@ pub(crate) async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
                 .until_propagated(&session, response.version, key.kind() == Kind::Zone)
                 .await
         }
-        Err(CallError::Rejected(rejection))
-            if rejection.status == StatusCode::NOT_FOUND && rejection.retried =>
-        {
-            // An earlier attempt with an unknown outcome deleted it, or it never existed.
-            print(format!("deleted {} (already absent on retry)", describe_key(&key)))?;
-            args.waiting.until_current(&session.client).await
-        }
         Err(error) => Err(failure(&key, error)),
     }
 }
@@ -83,7 +76,7 @@ async fn delete_manifests(session: &Session, args: &DeleteArgs) -> Result<(), Fa
     let send = async |request| {
         session.client.send(&request).await.map_err(|error| Batch(&documents).failure(error))
     };
-    let preview = send(request.clone().query("dry-run", "true")).await?.body;
+    let preview = send(request.clone().dry_run()).await?.body;
     warnings::print(&preview);
     let lines = documents.iter().map(|it| format!("to be deleted: {}", describe_key(&it.key)));
     let dependents = preview["alsoDeleted"].as_u64().filter(|count| *count > 0);
@@ -123,7 +116,7 @@ fn cascades(kind: Kind) -> bool {
 /// Performs a dry run and describes the resources that would be deleted.
 async fn preview(session: &Session, key: &Key) -> Result<String, Failure> {
     let request = Request::post(&["_transactions"], json!({"operations": [operation(key)]}));
-    let result = session.client.send(&request.query("dry-run", "true")).await;
+    let result = session.client.send(&request.dry_run()).await;
     let body = result.map_err(|error| failure(key, error))?.body;
     let total = body["alsoDeleted"].as_u64().unwrap_or(0);
     let mut dependents = Vec::new();

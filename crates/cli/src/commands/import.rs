@@ -38,8 +38,7 @@ pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
     prune::find_stale(&session, &mut plan, args.prune).await?;
     let keys = tokens::prepare(&session, &mut plan, args.keep_tokens).await?;
     for entries in plan.meshes.values_mut() {
-        let preview =
-            send(&session, entries, |request| Ok(request.query("dry-run", "true"))).await?;
+        let preview = send(&session, entries, |request| Ok(request.dry_run())).await?;
         let operations = preview.iter().filter_map(|body| body["operations"].as_array()).flatten();
         let warnings =
             preview.iter().map(|body| &body["advice"]).chain(operations.map(|it| &it["warnings"]));

@@ -116,7 +116,7 @@ async fn verify(client: &Client, args: &InspectArgs) -> Result<(), Failure> {
             "--verify requires a zone: `higuma inspect zone NAME --verify`",
         ));
     };
-    let request = Request::post(&["zones", zone, "_verify"], json!({}));
+    let request = Request::post(&["zones", zone, "_verify"], json!({})).inspection();
     let report = require_global(client.send(&request).await)?.body;
     let gaps = unverified_replicas(&report);
     let subject = if gaps.is_empty() { "zone" } else { "the leader of zone" };

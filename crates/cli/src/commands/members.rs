@@ -88,12 +88,13 @@ async fn remove_member(client: &Client, id: u64) -> Result<Value, Failure> {
     match send_change(client, &request).await {
         Ok(response) => Ok(response.body),
         // An earlier attempt may have removed the node.
-        Err(CallError::Rejected(rejection)) if rejection.retried && was_member => {
-            let cluster = fetch_status(client).await?;
-            if member(&cluster, id).is_some() {
-                return Err(CallError::Rejected(rejection).into());
+        Err(error @ CallError::RetryRejected { .. }) if was_member => {
+            match fetch_status(client).await {
+                Ok(cluster) if member(&cluster, id).is_none() => {
+                    Ok(json!({"voters": voters(&cluster)}))
+                }
+                _ => Err(error.into()),
             }
-            Ok(json!({"voters": voters(&cluster)}))
         }
         Err(error) => Err(error.into()),
     }
@@ -120,7 +121,7 @@ impl NewNode<'_> {
 
         let body = json!({"replaces": self.replaces});
         let id = self.id.to_string();
-        let request = Request::post(&["_cluster", "members", &id, "vote"], body);
+        let request = Request::post(&["_cluster", "members", &id, "vote"], body).repeatable();
         let error = match send_change(client, &request).await {
             Ok(response) => return Ok(response.body),
             Err(error) => error,
@@ -138,7 +139,8 @@ impl NewNode<'_> {
 
     async fn add_learner(&self, client: &Client) -> Result<ApiResponse, CallError> {
         let body = json!({"id": self.id, "address": self.address, "replaces": self.replaces});
-        send_change(client, &Request::post(&["_cluster", "members"], body)).await
+        let request = Request::post(&["_cluster", "members"], body).repeatable();
+        send_change(client, &request).await
     }
 
     /// Returns whether an earlier run already completed the change.
@@ -159,7 +161,8 @@ impl NewNode<'_> {
 
             // The status may be stale, but the leader refuses to add a removed node again.
             if learner.is_none()
-                && let Err(CallError::Rejected(_)) = self.add_learner(client).await
+                && let Err(CallError::Rejected(_) | CallError::RetryRejected { .. }) =
+                    self.add_learner(client).await
             {
                 let message = format!("node {} was removed before it had caught up", self.id);
                 return Err(Failure::error(message));

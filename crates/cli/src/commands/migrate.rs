@@ -166,9 +166,11 @@ async fn abort(yes: bool, force: bool, flags: &ZoneFlags) -> Result<(), Failure>
 
 /// Stops mirroring, and waits until the mirrors are deleted.
 async fn stop(client: &Client, mode: StopMode, timeout: Duration) -> Result<(), Failure> {
-    let request = Request::post(&["_migration", "stop"], json!(StopRequest { mode })).inspection();
-    match client.send(&request).await {
-        Err(CallError::Rejected(it)) if it.status == StatusCode::NOT_FOUND && it.retried => {}
+    let request = Request::post(&["_migration", "stop"], json!(StopRequest { mode }));
+    match client.send(&request.inspection().repeatable()).await {
+        // An earlier attempt has already stopped it.
+        Err(CallError::RetryRejected { rejection, .. })
+            if rejection.status == StatusCode::NOT_FOUND => {}
         result => drop(result?),
     }
     let deadline = Instant::now() + timeout;

@@ -104,7 +104,9 @@ pub(crate) fn validity(valid_for: Duration) -> Result<Validity, Failure> {
 
 async fn generate(connection: &Connection, kind: &str, body: Value) -> Result<(), Failure> {
     let session = Session::open(connection)?;
-    let response = session.client.send(&Request::post(&["tokens", kind], body)).await?.body;
+    // Nobody holds the token of a lost response.
+    let request = Request::post(&["tokens", kind], body).repeatable();
+    let response = session.client.send(&request).await?.body;
     let text = response.as_str().unwrap_or_default().to_owned();
     let token = Token::try_from(text.clone())
         .map_err(|error| Failure::error(format!("server returned an invalid token: {error}")))?;
@@ -148,7 +150,7 @@ pub(crate) async fn token(args: &TokenArgs) -> Result<(), Failure> {
         TokenCommand::RotateKey { kind: kind_flags, connection } => {
             let path = TokenKind::from_flags(kind_flags).path(&[KEYS]);
             let session = Session::open(connection)?;
-            let request = Request::new(Method::POST, &path).at_most_once();
+            let request = Request::new(Method::POST, &path);
             let created = session.client.send(&request).await?.body;
             let kid = created["kid"].as_str().unwrap_or_default();
             print(format!(
@@ -180,7 +182,7 @@ async fn replace_keys(
     connection: &Connection,
 ) -> Result<(), Failure> {
     let client = Session::open(connection)?.client;
-    let request = Request::new(Method::POST, &kind.path(&["_replace-keys"])).at_most_once();
+    let request = Request::new(Method::POST, &kind.path(&["_replace-keys"]));
     let replaced: ReplacedKeys = client.fetch(&request).await?;
 
     let summary = format!(

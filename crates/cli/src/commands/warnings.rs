@@ -10,7 +10,7 @@ use crate::output::note;
 /// that they close. Prints nothing if the dry run fails: the write that follows reports why.
 pub(super) async fn warn_before(session: &Session, operations: &[Value]) {
     let request = Request::post(&["_transactions"], json!({ "operations": operations }));
-    let request = request.query("dry-run", "true").query("disable-mtls", "true");
+    let request = request.dry_run().query("disable-mtls", "true");
     if let Ok(response) = session.client.send(&request).await {
         print(&response.body);
     }

@@ -41,7 +41,8 @@ pub(crate) async fn replace(args: &ReplaceZoneArgs) -> Result<(), Failure> {
             return print("nothing was changed");
         }
     }
-    client.send(&Request::post(&["zones", zone, "_replace"], json!({"store": store}))).await?;
+    let request = Request::post(&["zones", zone, "_replace"], json!({"store": store})).repeatable();
+    client.send(&request).await?;
     print(format!("zone {zone} is ready for a new control plane: {next}"))
 }
 
@@ -54,7 +55,7 @@ pub(crate) async fn revoke(args: &RevokeZoneArgs) -> Result<(), Failure> {
         args.certificate.as_deref().map(|file| read_serial(file, name)).transpose()?;
     let client = Session::open(&args.connection)?.client;
     let body = json!({"certificate": certificate, "clientTime": now().0});
-    let request = Request::post(&["zones", name, "_revoke"], body);
+    let request = Request::post(&["zones", name, "_revoke"], body).repeatable();
     let response = require_global(client.send(&request).await)?.body;
     print(format!(
         "zone {name} is disconnected from the global control plane: all its certificates \

@@ -72,7 +72,7 @@ impl Batch<'_> {
     ) -> Result<Preview, Failure> {
         // Allow disabling mTLS in the dry run so that the user can review it in the preview.
         let request = self.with_disable_mtls(self.request(lenient, None), true);
-        let request = request.query("dry-run", "true");
+        let request = request.dry_run();
         let response = session.client.send(&request).await.map_err(|error| self.failure(error))?;
         self.warn(&response.body);
         Ok(Preview(response.body))
@@ -319,7 +319,6 @@ mod tests {
                 ("body".to_owned(), "is odd".to_owned()),
             ],
             server: String::new(),
-            retried: false,
         };
         let text = Batch(&documents).failure(CallError::Rejected(rejection)).message;
         assert!(text.starts_with("m.yaml:13:3: sources[0].match: is wrong\n"), "{text}");
