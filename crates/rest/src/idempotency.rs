@@ -18,14 +18,20 @@ const MAX_KEY_BYTES: usize = 255;
 
 /// Digests of an idempotency key and of its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct IdempotencyKey {
+pub struct IdempotencyKey {
     pub(crate) key: u128,
     request: u128,
 }
 
 impl IdempotencyKey {
+    /// The response header that marks a replay, with the value `true`.
+    pub const REPLAYED_HEADER: HeaderName = HeaderName::from_static("idempotent-replayed");
+
     /// Parses the header. Returns `None` if it is absent.
-    pub(crate) fn from_request(
+    ///
+    /// # Errors
+    /// Fails with HTTP 400 if the header is malformed or repeated.
+    pub fn from_request(
         action: Action,
         parts: &Parts,
         body: &[u8],
@@ -57,7 +63,10 @@ impl IdempotencyKey {
     }
 
     /// Returns the recorded result for this key, if any.
-    pub(crate) fn lookup<'a>(
+    ///
+    /// # Errors
+    /// Fails with HTTP 422 if the key was used for another request.
+    pub fn lookup<'a>(
         &self,
         action: Action,
         snapshot: &'a Snapshot,
@@ -71,7 +80,7 @@ impl IdempotencyKey {
     }
 
     /// Builds the record to store with a transaction.
-    pub(crate) fn record(&self, effects: &[Effect]) -> Idempotency {
+    pub fn record(&self, effects: &[Effect]) -> Idempotency {
         Idempotency { key: self.key, request: self.request, effects: effects.into() }
     }
 }

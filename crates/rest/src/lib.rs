@@ -46,6 +46,7 @@ mod write;
 pub use api::{Api, Authority, AuthorityError, CaPair, Slots, router};
 pub use authority::BuiltinAuthority;
 pub use error::{Action, ApiError};
+pub use idempotency::IdempotencyKey;
 pub use members::{MemberFlag, MembersError, TimerFlags, TimersError, member_list, members_tls};
 pub use mutant::Mutant;
 pub use progress::{NoProgress, Progress, ProxyProgress};

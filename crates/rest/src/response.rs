@@ -5,6 +5,8 @@ use http::{HeaderName, HeaderValue, StatusCode, header};
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::idempotency::IdempotencyKey;
+
 /// Header with the state version that a response reflects.
 pub(crate) const VERSION_HEADER: HeaderName = HeaderName::from_static("x-higuma-version");
 
@@ -28,9 +30,6 @@ impl ApiResponse {
     }
 }
 
-/// Header that marks a response as replayed for a repeated `Idempotency-Key`.
-const REPLAYED_HEADER: HeaderName = HeaderName::from_static("idempotent-replayed");
-
 impl IntoResponse for ApiResponse {
     fn into_response(self) -> Response {
         let mut response = json(self.status, &self.body);
@@ -41,7 +40,7 @@ impl IntoResponse for ApiResponse {
             headers.insert(header::ETAG, tag.expect("invariant: a number is a valid header"));
         }
         if self.replayed {
-            headers.insert(REPLAYED_HEADER, HeaderValue::from_static("true"));
+            headers.insert(IdempotencyKey::REPLAYED_HEADER, HeaderValue::from_static("true"));
         }
         response
     }

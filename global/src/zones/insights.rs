@@ -73,18 +73,7 @@ pub(super) async fn write(store: &Store, plan: Plan) -> Result<(), WriteError> {
     if plan.is_empty() {
         return Ok(());
     }
-    let (id, at) = request_id(&store.snapshot());
-    let (checks, operations) = (plan.checks, plan.operations);
-    let writer = Owner::Global;
-    let transaction = Transaction {
-        id,
-        at,
-        writer,
-        preconditions: Vec::new(),
-        checks,
-        operations,
-        options: WriteOptions::default(),
-    };
+    let transaction = plan.into_transaction(&store.snapshot());
     let result = store.write(&transaction).await;
     if matches!(result, Err(WriteError::Rejected(_))) {
         // The local state was stale. Catch up before the next attempt.
@@ -125,6 +114,19 @@ pub(super) fn plan_disconnect(
 impl Plan {
     pub(super) fn is_empty(&self) -> bool {
         self.operations.is_empty()
+    }
+
+    pub(super) fn into_transaction(self, snapshot: &Snapshot) -> Transaction {
+        let (id, at) = request_id(snapshot);
+        Transaction {
+            id,
+            at,
+            writer: Owner::Global,
+            preconditions: Vec::new(),
+            checks: self.checks,
+            operations: self.operations,
+            options: WriteOptions::default(),
+        }
     }
 
     /// Adds the insight returned by `change`, if any, unless the transaction is full.

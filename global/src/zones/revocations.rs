@@ -24,18 +24,16 @@ fn extended(
     (revoked.serials.len() <= ZoneRevocations::MAX_SERIALS).then_some(revoked)
 }
 
-/// Returns the transaction that revokes the certificates issued to a zone until `now`, and the time
-/// from which new ones are accepted. Returns `None` if too many serial numbers were revoked within
-/// an hour.
+/// Returns the transaction that revokes the certificates issued to a zone until `now`, or `None` if
+/// too many serial numbers were revoked within an hour.
 pub(crate) fn revoke(
     state: &Snapshot,
     zone: &str,
     serial: Option<String>,
     now: Timestamp,
-) -> Option<(Transaction, Timestamp)> {
+) -> Option<Transaction> {
     let revoked = extended(ZoneRevocations::load(state, zone), now.0 / 1000, serial)?;
-    let transaction = compare_and_swap(state, vec![Operation::Put(revoked.draft(zone))]);
-    Some((transaction, Timestamp(revoked.before.saturating_mul(1000))))
+    Some(compare_and_swap(state, vec![Operation::Put(revoked.draft(zone))]))
 }
 
 #[cfg(test)]

@@ -15,15 +15,17 @@ use std::time::Duration;
 use higuma_kds::batch::parse_cluster;
 use higuma_model::spec::ZoneInsight;
 use higuma_model::{
-    Admission, ClusterVersion, Key, Kind, Loopback, Rejection, Resource, Role, Timestamp, owned_by,
+    Admission, ClusterVersion, Key, Kind, Loopback, Rejection, Resource, Role, Snapshot, Timestamp,
+    ZoneRevocations, owned_by,
 };
-use higuma_rest::{Action, Api, ApiError};
+use higuma_rest::{Action, Api, ApiError, IdempotencyKey};
 use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::rejection::JsonRejection;
 use higuma_serve::axum::extract::{DefaultBodyLimit, Json, Path, Request, State};
 use higuma_serve::axum::http::StatusCode;
+use higuma_serve::axum::http::request::Parts;
 use higuma_serve::axum::middleware::{self, Next};
-use higuma_serve::axum::response::Response;
+use higuma_serve::axum::response::{IntoResponse as _, Response};
 use higuma_serve::axum::routing::{get, post};
 use higuma_store::{Consistency, Store, WriteError};
 use serde_json::{Value, json};
@@ -91,6 +93,22 @@ fn zone_routes(registry: ZoneRegistry) -> Router {
         .with_state(registry)
 }
 
+/// Whether a request was carried out, or repeats the idempotency key of one that was.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Execution {
+    First,
+    Replayed,
+}
+
+pub(super) fn respond(body: Value, execution: Execution) -> Response {
+    match execution {
+        Execution::First => Json(body).into_response(),
+        Execution::Replayed => {
+            ([(IdempotencyKey::REPLAYED_HEADER, "true")], Json(body)).into_response()
+        }
+    }
+}
+
 async fn owned(
     State(registry): State<ZoneRegistry>,
     Path(zone): Path<String>,
@@ -153,10 +171,13 @@ async fn rotate_cas(
 async fn revoke(
     State(registry): State<ZoneRegistry>,
     Path(zone): Path<String>,
+    request: Parts,
     body: Result<Json<Value>, JsonRejection>,
-) -> Result<Json<Value>, ApiError> {
+) -> Result<Response, ApiError> {
     let action = Action::RevokeZone;
     let Json(body) = body.map_err(|reason| ApiError::bad_request(reason.body_text()))?;
+    let idempotency_key =
+        IdempotencyKey::from_request(action, &request, body.to_string().as_bytes())?;
     let serial = match &body["certificate"] {
         Value::Null => None,
         Value::String(serial) if is_serial(serial) => Some(serial.clone()),
@@ -173,28 +194,59 @@ async fn revoke(
         let reason = "not all global nodes support zone revocation; upgrade them first";
         return Err(ApiError::new(StatusCode::CONFLICT, "Upgrade required", reason));
     }
-    let revocation = revocations::revoke(&snapshot, &zone, serial, revoked_at);
-    let (transaction, valid_from) = revocation.ok_or_else(|| {
-        let reason = "too many serial numbers were revoked for this zone; retry in an hour or omit \
-             the certificate";
-        ApiError::new(StatusCode::CONFLICT, "Revocation list full", reason)
-    })?;
-    registry.store.write(&transaction).await.map_err(|error| (action, error))?;
-    tracing::warn!(zone, "zone certificates revoked");
+
+    let revocation = Revocation { zone: &zone, serial, at: revoked_at, idempotency_key };
+    let execution = revocation.store(&registry.store, &snapshot).await?;
     store_revocations(&registry.store).await?;
+
     let stored = registry.store.snapshot();
+    let valid_from = Timestamp(ZoneRevocations::load(&stored, &zone).before.saturating_mul(1000));
     // The cutoff is rounded up to a second. Wait for that, so that a certificate issued after this
     // response is valid. A client whose clock differs must wait for `validFrom` itself.
     let remaining_ms = u64::try_from(valid_from.0 - super::now().0).unwrap_or_default();
     tokio::time::sleep(Duration::from_millis(remaining_ms.min(1000))).await;
     let known = snapshot.get(&Key::new(Kind::Zone, "", &zone)).is_some();
-    Ok(Json(json!({
+    let body = json!({
         "zone": zone,
         "known": known,
         "version": stored.version(),
         "validFrom": valid_from.0,
         "exposedMeshes": zone_cas::exposed_meshes(&stored, &zone),
-    })))
+    });
+    Ok(respond(body, execution))
+}
+
+/// A request to revoke the certificates that were issued to a zone.
+struct Revocation<'a> {
+    zone: &'a str,
+    serial: Option<String>,
+    /// The latest time of issue that is revoked.
+    at: Timestamp,
+    idempotency_key: Option<IdempotencyKey>,
+}
+
+impl Revocation<'_> {
+    /// Stores the revocation, unless a request with the same idempotency key has done so.
+    async fn store(self, store: &Store, snapshot: &Snapshot) -> Result<Execution, ApiError> {
+        let action = Action::RevokeZone;
+        if let Some(key) = &self.idempotency_key
+            && key.lookup(action, snapshot)?.is_some()
+        {
+            return Ok(Execution::Replayed);
+        }
+
+        let transaction = revocations::revoke(snapshot, self.zone, self.serial, self.at);
+        let mut transaction = transaction.ok_or_else(|| {
+            let reason = "too many serial numbers were revoked for this zone; retry in an hour or \
+                 omit the certificate";
+            ApiError::new(StatusCode::CONFLICT, "Revocation list full", reason)
+        })?;
+        transaction.options.idempotency = self.idempotency_key.map(|key| key.record(&[]));
+
+        store.write(&transaction).await.map_err(|error| (action, error))?;
+        tracing::warn!(zone = self.zone, "zone certificates revoked");
+        Ok(Execution::First)
+    }
 }
 
 /// Returns the time up to which certificates are revoked: the later of this node's and the

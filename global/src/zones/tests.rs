@@ -12,7 +12,7 @@ use higuma_model::{ClusterId, KindSpec, Loopback, Upstream, hashed_name, testing
 use higuma_rest::{Api, BuiltinAuthority, Slots};
 use higuma_serve::Peer;
 use higuma_serve::axum::body::Body;
-use higuma_serve::axum::http::Request;
+use higuma_serve::axum::http::{Request, request};
 use higuma_store::{Options, SecretsKeys, Timers};
 use higuma_testkit::{poll_until, wait_for};
 use http_body_util::BodyExt;
@@ -111,9 +111,18 @@ impl Global {
     }
 
     async fn send(&self, method: &str, path: &str, body: Body) -> Value {
+        self.respond(Request::builder().method(method).uri(path), body).await
+    }
+
+    /// Posts an empty object with an `Idempotency-Key`.
+    async fn post_with_key(&self, path: &str, key: &str) -> Value {
+        self.respond(Request::post(path).header("idempotency-key", key), "{}".into()).await
+    }
+
+    async fn respond(&self, request: request::Builder, body: Body) -> Value {
         let peer = Peer { addr: "127.0.0.1:9".parse().unwrap(), tls: false, certificate: None };
-        let request = Request::builder().method(method).uri(path).extension(peer);
-        let request = request.header("content-type", "application/json").body(body).unwrap();
+        let request = request.extension(peer).header("content-type", "application/json");
+        let request = request.body(body).unwrap();
         let response = self.rest.clone().oneshot(request).await.unwrap();
         let bytes = response.into_body().collect().await.unwrap().to_bytes();
         serde_json::from_slice(&bytes).unwrap()

@@ -194,6 +194,7 @@ impl RaftNode {
     }
 }
 
+/// `higuma cluster remove` recognizes this message after a lost response.
 pub(super) fn not_a_member<'a>(id: NodeId, members: impl Iterator<Item = &'a NodeId>) -> String {
     let members: Vec<String> = members.map(ToString::to_string).collect();
     format!("node {id} is not a member; members are {}", members.join(", "))

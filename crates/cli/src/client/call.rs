@@ -21,7 +21,8 @@ pub(crate) struct Request {
     pub(crate) body: Option<Value>,
     /// The `Idempotency-Key` sent with every attempt, so that the request is applied only once.
     pub(crate) key: Option<String>,
-    pub(super) is_inspection: bool,
+    /// Whether each server gets the whole timeout, instead of a share.
+    pub(super) is_slow: bool,
     pub(super) effect: Effect,
 }
 
@@ -82,10 +83,10 @@ pub(crate) enum CallError {
     Unavailable { request: String, is_write: bool, attempts: Vec<Attempt> },
     #[error("{request}: outcome unknown:{}\n{advice}", format_attempts(attempts))]
     OutcomeUnknown { request: String, attempts: Vec<Attempt>, advice: String },
-    /// A retry was rejected, possibly because an earlier attempt had taken effect.
+    /// A retry was rejected. An earlier attempt may have taken effect, or may still arrive.
     #[error(
-        "{request}: outcome unknown: the first attempt may have taken effect, and the retry was \
-         rejected:\n  {rejection}\nCheck {check}."
+        "{request}: outcome unknown: an earlier attempt may take or have taken effect, but the \
+         retry was rejected:\n  {rejection}\nCheck {check}."
     )]
     RetryRejected { request: String, rejection: Box<Rejection>, check: &'static str },
 }
@@ -141,18 +142,15 @@ impl Request {
             headers,
             body: None,
             key: None,
-            is_inspection: false,
+            is_slow: false,
             effect: Effect::Read,
         }
     }
 
-    /// Creates a request. As in HTTP, PUT and DELETE are safe to repeat, but POST is not.
+    /// Creates a request. A write is sent at most once, unless it is made
+    /// [idempotent](Self::idempotent) or marked as [repeatable](Self::repeatable).
     pub(crate) fn new(method: Method, path: &[&str]) -> Self {
-        let effect = match method {
-            Method::GET => Effect::Read,
-            Method::PUT | Method::DELETE => Effect::RepeatableWrite,
-            _ => Effect::SingleWrite,
-        };
+        let effect = if method == Method::GET { Effect::Read } else { Effect::SingleWrite };
         Self { method, effect, ..Self::get(path) }
     }
 
@@ -190,7 +188,12 @@ impl Request {
     /// Marks a request that changes nothing and may wait for zones, so that each server gets the
     /// whole timeout.
     pub(crate) fn inspection(self) -> Self {
-        Self { is_inspection: true, effect: Effect::Read, ..self }
+        Self { effect: Effect::Read, ..self.slow() }
+    }
+
+    /// Gives each server the whole timeout.
+    pub(crate) fn slow(self) -> Self {
+        Self { is_slow: true, ..self }
     }
 
     /// Asks the server to validate a transaction without applying it.
@@ -198,7 +201,8 @@ impl Request {
         Self { effect: Effect::Read, ..self.query("dry-run", "true") }
     }
 
-    /// Marks a write that is safe to repeat, although it has no idempotency key.
+    /// Marks a write that is safe to repeat without an idempotency key. A load balancer can deliver
+    /// an abandoned attempt much later, so this must be unable to undo a later change.
     pub(crate) fn repeatable(self) -> Self {
         Self { effect: Effect::RepeatableWrite, ..self }
     }
@@ -255,10 +259,7 @@ impl Request {
     pub(super) fn outcome_unknown(&self, attempts: Vec<Attempt>) -> CallError {
         let check = self.result_source();
         let advice = if self.effect == Effect::SingleWrite {
-            format!(
-                "Check {check} before you run the command again, because it \
-                 would take effect again."
-            )
+            format!("Check {check} before you run the command again.")
         } else {
             format!("Check {check}, or run the command again; it is safe to retry.")
         };
@@ -267,15 +268,6 @@ impl Request {
 
     /// Returns the error for a rejection that follows an attempt with an unknown outcome.
     pub(super) fn retry_rejected(&self, rejection: Rejection) -> CallError {
-        // The server would have replayed a recorded response, unless it refused the caller first.
-        let is_caller_refused = matches!(
-            rejection.status,
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS
-        );
-        if self.key.is_some() && !is_caller_refused {
-            return CallError::Rejected(rejection);
-        }
-
         CallError::RetryRejected {
             request: self.summary(),
             rejection: Box::new(rejection),

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A retry has the same `Idempotency-Key`, so the write is applied once and returns its original
-//! response. A POST without a key is not retried unless it is marked as repeatable.
+//! response. A write without a key is not retried unless it is marked as repeatable.
 
 pub(crate) mod address;
 pub(crate) mod call;
@@ -243,7 +243,8 @@ impl Client {
                         retry_after = retry_after.max(Some(RETRY_DELAY));
                         let server = address::display(&self.servers[server]);
                         output::note(format!(
-                            "warning: {} at {server}: outcome unknown ({reason}); retrying, which is safe",
+                            "warning: {} at {server}: outcome unknown ({reason}); retrying, \
+                             which is safe",
                             request.summary()
                         ));
                         reason
@@ -300,7 +301,7 @@ impl Client {
 
     /// Returns a server's `share` of the total timeout, capped at the remaining time.
     fn attempt_timeout(&self, request: &Request, share: Duration, deadline: Instant) -> Duration {
-        if request.is_inspection {
+        if request.is_slow {
             return self.timeout;
         }
         let remaining = deadline.saturating_duration_since(Instant::now());
@@ -473,7 +474,7 @@ impl ResponseHead {
         }
         let rejection =
             Rejection::parse(self.status, json.as_ref(), &text, address::display(server));
-        let is_api_error = json.is_some_and(|body| body["title"].is_string());
+        let is_api_error = json.is_some_and(|body| body["type"] == "/std-errors");
         if self.status.is_server_error() && !is_api_error {
             return Outcome::ProxyError(rejection.to_string());
         }

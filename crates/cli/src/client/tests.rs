@@ -32,22 +32,24 @@ const CREATED: Action =
     Action::Respond("201 Created\r\nX-Higuma-Version: 12\r\nETag: \"12\"", "{}");
 const BUSY: Action = Action::Respond(
     "503 Service Unavailable",
-    r#"{"title":"Could not process a resource","detail":"no leader is known. Nothing was changed"}"#,
+    r#"{"type":"/std-errors","title":"Could not process a resource","detail":"no leader is known. Nothing was changed"}"#,
 );
 const UNKNOWN: Action = Action::Respond(
     "504 Gateway Timeout",
-    r#"{"title":"Outcome unknown","detail":"leadership lost"}"#,
+    r#"{"type":"/std-errors","title":"Outcome unknown","detail":"leadership lost"}"#,
 );
 /// What Envoy answers as a load balancer if it has forwarded the request and got no response.
 const UPSTREAM_RESET: Action = Action::Respond(
     "503 Service Unavailable",
     "upstream connect error or disconnect/reset before headers",
 );
-const NOT_FOUND: Action =
-    Action::Respond("404 Not Found", r#"{"title":"Not found","detail":"no such resource"}"#);
+const NOT_FOUND: Action = Action::Respond(
+    "404 Not Found",
+    r#"{"type":"/std-errors","title":"Not found","detail":"no such resource"}"#,
+);
 const INVALID: Action = Action::Respond(
     "400 Bad Request",
-    r#"{"title":"Could not process a resource","detail":"Resource is not valid",
+    r#"{"type":"/std-errors","title":"Could not process a resource","detail":"Resource is not valid",
         "invalid_parameters":[{"field":"mtls.backends[0].type","reason":"must be builtin"}]}"#,
 );
 
@@ -112,7 +114,8 @@ pub(crate) fn client(servers: &[SocketAddr]) -> Client {
 }
 
 fn put() -> Request {
-    Request::resource(Method::PUT, &Key::mesh_resource("default")).body(json!({"type": "Mesh"}))
+    let request = Request::resource(Method::PUT, &Key::mesh_resource("default"));
+    request.body(json!({"type": "Mesh"})).repeatable()
 }
 
 #[tokio::test]
@@ -132,8 +135,10 @@ async fn tries_servers_in_order() {
 
 #[tokio::test]
 async fn longer_timeout_waits_for_a_longer_election() {
-    const ELECTING: Action =
-        Action::Respond("503 Service Unavailable\r\nRetry-After: 1", r#"{"title":"No leader"}"#);
+    const ELECTING: Action = Action::Respond(
+        "503 Service Unavailable\r\nRetry-After: 1",
+        r#"{"type":"/std-errors","title":"No leader"}"#,
+    );
     let server = FakeServer::serve(vec![ELECTING, ELECTING, ELECTING, ELECTING, OK]);
     let client = Client { timeout: Duration::from_secs(300), ..client(&[server.addr]) };
     client.send(&put()).await.unwrap();
@@ -201,14 +206,19 @@ async fn failed_retry_reports_unknown_outcome() {
 
 #[tokio::test]
 async fn post_without_idempotency_key_is_not_repeated() {
-    for failure in [Action::Hangup, UNKNOWN, UPSTREAM_RESET] {
+    let problem_details = Action::Respond(
+        "503 Service Unavailable",
+        r#"{"type":"about:blank","title":"Service Unavailable"}"#,
+    );
+
+    for failure in [Action::Hangup, UNKNOWN, UPSTREAM_RESET, problem_details] {
         let server = FakeServer::serve(vec![failure, OK]);
         let request = Request::post(&["zones", "east", "_rotate-cas"], json!({}));
 
         let error = client(&[server.addr]).send(&request).await.unwrap_err();
         let failure = Failure::from(error);
         assert_eq!(failure.exit, Exit::OutcomeUnknown);
-        assert!(failure.message.contains("would take effect again"), "{}", failure.message);
+        assert!(failure.message.contains("before you run"), "{}", failure.message);
     }
 }
 
@@ -216,6 +226,7 @@ async fn post_without_idempotency_key_is_not_repeated() {
 async fn rejected_retry_leaves_outcome_unknown() {
     let server = FakeServer::serve(vec![Action::Hangup, NOT_FOUND]);
     let request = Request::new(Method::DELETE, &["tokens", "user", "signing-keys", "1"]);
+    let request = request.repeatable();
 
     let error = client(&[server.addr]).send(&request).await.unwrap_err();
     let failure = Failure::from(error);
@@ -225,16 +236,13 @@ async fn rejected_retry_leaves_outcome_unknown() {
 }
 
 #[tokio::test]
-async fn rejected_retry_with_idempotency_key_is_final_once_authorized() {
-    let unauthorized = Action::Respond("401 Unauthorized", r#"{"title":"Unauthorized"}"#);
+async fn rejected_retry_leaves_outcome_unknown_despite_idempotency_key() {
+    // A load balancer may still deliver the first attempt.
+    let server = FakeServer::serve(vec![Action::Hangup, NOT_FOUND]);
+    let request = put().idempotent().unwrap();
 
-    for (response, exit) in [(NOT_FOUND, Exit::Failed), (unauthorized, Exit::OutcomeUnknown)] {
-        let server = FakeServer::serve(vec![Action::Hangup, response]);
-        let request = put().idempotent().unwrap();
-
-        let error = client(&[server.addr]).send(&request).await.unwrap_err();
-        assert_eq!(Failure::from(error).exit, exit);
-    }
+    let error = client(&[server.addr]).send(&request).await.unwrap_err();
+    assert_eq!(Failure::from(error).exit, Exit::OutcomeUnknown);
 }
 
 #[tokio::test]

@@ -128,7 +128,7 @@ async fn transfer_leader(args: &TransferArgs) -> Result<(), Failure> {
     let client = Session::open(&args.connection)?.client;
     let Transfer { from, to } = request_transfer(&client, args.to).await?;
     if from == args.to && from.is_some() {
-        // The server's view may have been stale, or an earlier attempt may have moved leadership.
+        // The server's view may have been stale, so leadership may have moved.
         return print(format!("node {to} is the leader"));
     }
 
@@ -148,11 +148,11 @@ struct Transfer {
 }
 
 async fn request_transfer(client: &Client, target: Option<u64>) -> Result<Transfer, Failure> {
-    let path = ["_cluster", "leader"];
-    let request = match target {
-        Some(target) => Request::post(&path, json!({"to": target})).repeatable(),
-        None => Request::post(&path, json!({})),
+    let body = match target {
+        Some(target) => json!({"to": target}),
+        None => json!({}),
     };
+    let request = Request::post(&["_cluster", "leader"], body);
     let response = members::send_change(client, &request).await?;
     let from = response.body["before"].as_u64();
     match response.body["leader"].as_u64() {
@@ -305,7 +305,7 @@ mod tests {
 
             let failure = request_transfer(&client(&[server.addr]), None).await.unwrap_err();
             assert_eq!(failure.exit, Exit::OutcomeUnknown, "{}", failure.message);
-            assert!(failure.message.contains("would take effect again"), "{}", failure.message);
+            assert!(failure.message.contains("before you run"), "{}", failure.message);
             assert_eq!(server.requests(), ["POST /_cluster/leader"]);
         }
     }

@@ -14,7 +14,7 @@ use crate::output::{note, print};
 pub(crate) async fn drain(args: &DrainArgs) -> Result<(), Failure> {
     let (client, zone) = (Session::open(&args.connection)?.client, &args.name);
     let started = Instant::now();
-    let request = Request::post(&["zones", zone, "_drain"], json!({})).repeatable();
+    let request = Request::post(&["zones", zone, "_drain"], json!({})).idempotent()?;
     let response = require_global(client.send(&request).await)?.body;
     if let Some(warning) = exclusive_destinations(&response) {
         note(warning);
@@ -37,15 +37,9 @@ pub(crate) async fn drain(args: &DrainArgs) -> Result<(), Failure> {
 
 pub(crate) async fn undrain(args: &UndrainArgs) -> Result<(), Failure> {
     let (client, zone) = (Session::open(&args.connection)?.client, &args.name);
-    let request = Request::post(&["zones", zone, "_undrain"], json!({})).repeatable();
-    let response = require_global(client.send(&request).await)?;
-    let status = if response.body["changed"] == true {
-        "no longer draining"
-    } else if response.retried {
-        "not draining"
-    } else {
-        "was not draining"
-    };
+    let request = Request::post(&["zones", zone, "_undrain"], json!({})).idempotent()?;
+    let changed = require_global(client.send(&request).await)?.body["changed"] == true;
+    let status = if changed { "no longer draining" } else { "was not draining" };
     print(format!("zone {zone}: {status}"))?;
     args.waiting.confirm(&client, None).await
 }

@@ -1,5 +1,6 @@
 //! `higuma cluster add`, `replace` and `remove`. A new node joins as a learner and is promoted once
-//! it has caught up. The leader performs each step, and each step is idempotent.
+//! it has caught up. The leader performs each step. Steps are safe to repeat, because node IDs are
+//! never reused.
 
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// another membership change.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sends one idempotent step of a change to the cluster, and retries it after a transient error.
+/// Sends one step of a change to the cluster, and retries it after a transient error.
 pub(super) async fn send_change(
     client: &Client,
     request: &Request,
@@ -80,24 +81,29 @@ pub(super) async fn remove(args: &RemoveArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Removes a member, and returns a response that lists the remaining voters.
+/// Removes a member, and returns a response that lists the remaining voters if they are known.
 async fn remove_member(client: &Client, id: u64) -> Result<Value, Failure> {
     let was_member = member(&fetch_status(client).await?, id).is_some();
 
     let request = Request::new(Method::DELETE, &["_cluster", "members", &id.to_string()]);
-    match send_change(client, &request).await {
-        Ok(response) => Ok(response.body),
-        // An earlier attempt may have removed the node.
-        Err(error @ CallError::RetryRejected { .. }) if was_member => {
-            match fetch_status(client).await {
-                Ok(cluster) if member(&cluster, id).is_none() => {
-                    Ok(json!({"voters": voters(&cluster)}))
-                }
-                _ => Err(error.into()),
-            }
-        }
-        Err(error) => Err(error.into()),
+    let error = match send_change(client, &request.repeatable()).await {
+        Ok(response) => return Ok(response.body),
+        Err(error) => error,
+    };
+
+    // An earlier attempt may have removed the node. Only the leader's rejection proves that,
+    // because a member's status may be stale.
+    let prefix = format!("node {id} is not a member; members are ");
+    if was_member
+        && let CallError::RetryRejected { rejection, .. } = &error
+        && let Some(remaining) = rejection.detail.strip_prefix(&prefix)
+    {
+        return Ok(match client.fetch::<Value>(&Request::get(&["_cluster"])).await {
+            Ok(cluster) if member_ids(&cluster) == remaining => json!({"voters": voters(&cluster)}),
+            _ => json!({}),
+        });
     }
+    Err(error.into())
 }
 
 /// A node that is joining the cluster.
@@ -248,6 +254,12 @@ fn member(cluster: &Value, id: u64) -> Option<&Value> {
     members(cluster).find(|member| member["id"] == id)
 }
 
+/// Lists the members' IDs as the leader's errors do: `1, 2, 3`.
+fn member_ids(cluster: &Value) -> String {
+    let ids: Vec<String> = members(cluster).map(|member| member["id"].to_string()).collect();
+    ids.join(", ")
+}
+
 fn voters(cluster: &Value) -> Vec<u64> {
     let voters = members(cluster).filter(|member| member["votes"] == true);
     voters.filter_map(|member| member["id"].as_u64()).collect()
@@ -312,7 +324,7 @@ mod tests {
     );
     const NOT_A_MEMBER: Action = Action::Respond(
         "409 Conflict",
-        r#"{"title": "Conflict", "detail": "node 3 is not a member; members are 1, 2"}"#,
+        r#"{"type": "/std-errors", "detail": "node 3 is not a member; members are 1, 2"}"#,
     );
 
     #[tokio::test]
@@ -331,6 +343,28 @@ mod tests {
 
         let failure = remove_member(&client(&[server.addr]), 3).await.unwrap_err();
         assert!(failure.message.contains("node 3 is not a member"), "{}", failure.message);
+    }
+
+    #[tokio::test]
+    async fn refused_removal_fails_although_stale_server_lacks_the_node() {
+        const WOULD_LOSE_QUORUM: Action = Action::Respond(
+            "409 Conflict",
+            r#"{"type": "/std-errors", "detail": "the cluster would lose quorum"}"#,
+        );
+        let script = vec![THREE_MEMBERS, Action::Hangup, WOULD_LOSE_QUORUM, TWO_MEMBERS];
+        let server = FakeServer::serve(script);
+
+        let failure = remove_member(&client(&[server.addr]), 3).await.unwrap_err();
+        assert!(failure.message.contains("would lose quorum"), "{}", failure.message);
+    }
+
+    #[tokio::test]
+    async fn removal_does_not_report_voters_of_stale_server() {
+        let script = vec![THREE_MEMBERS, Action::Hangup, NOT_A_MEMBER, THREE_MEMBERS];
+        let server = FakeServer::serve(script);
+
+        let change = remove_member(&client(&[server.addr]), 3).await.unwrap();
+        assert_eq!(change, json!({}));
     }
 
     #[test]

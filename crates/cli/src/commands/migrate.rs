@@ -79,7 +79,7 @@ async fn start(url: &str, allow_drift: bool, flags: &MigrationFlags) -> Result<(
         let list = indent(&blockers.join("\n"));
         return Err(Failure::error(format!("mirroring was not started:\n{list}\n{hint}")));
     }
-    client.send(&Request::new(Method::PUT, &["_migration"]).body(json!(api)).inspection()).await?;
+    client.send(&Request::new(Method::PUT, &["_migration"]).body(json!(api)).slow()).await?;
     note(format!("zone {zone} now mirrors its proxies to and from {url}"));
     status::show(&client, flags, Purpose::Start { drift, allow_drift }).await
 }
@@ -167,12 +167,7 @@ async fn abort(yes: bool, force: bool, flags: &ZoneFlags) -> Result<(), Failure>
 /// Stops mirroring, and waits until the mirrors are deleted.
 async fn stop(client: &Client, mode: StopMode, timeout: Duration) -> Result<(), Failure> {
     let request = Request::post(&["_migration", "stop"], json!(StopRequest { mode }));
-    match client.send(&request.inspection().repeatable()).await {
-        // An earlier attempt has already stopped it.
-        Err(CallError::RetryRejected { rejection, .. })
-            if rejection.status == StatusCode::NOT_FOUND => {}
-        result => drop(result?),
-    }
+    client.send(&request.slow()).await?;
     let deadline = Instant::now() + timeout;
     loop {
         let reason = match client.send(&get_migration()).await {

@@ -10,7 +10,7 @@ use crate::output::{note, print};
 
 pub(super) async fn rotate(args: &RotateArgs) -> Result<(), Failure> {
     let client = Session::open(&args.connection)?.client;
-    let request = Request::post(&["_cluster", "secrets-key"], json!({})).repeatable();
+    let request = Request::post(&["_cluster", "secrets-key"], json!({}));
     let result = client.send(&request).await?.body;
     let (summary, hint) = describe_rotation(&result);
     print(summary)?;

@@ -133,7 +133,7 @@ pub(crate) async fn token(args: &TokenArgs) -> Result<(), Failure> {
             let reaches_zones = tokens.iter().any(|(_, kind)| !matches!(kind, TokenKind::Users));
             for (id, kind) in tokens {
                 let path = kind.path(&["revocations", &id]);
-                session.client.send(&Request::new(Method::PUT, &path)).await?;
+                session.client.send(&Request::new(Method::PUT, &path).repeatable()).await?;
                 print(format!("token {id} is revoked"))?;
             }
             if reaches_zones { waiting.until_revoked(&session.client).await } else { Ok(()) }
@@ -164,7 +164,7 @@ pub(crate) async fn token(args: &TokenArgs) -> Result<(), Failure> {
         TokenCommand::DeleteKey { key, waiting, kind: kind_flags, connection } => {
             let path = TokenKind::from_flags(kind_flags).path(&[KEYS, key]);
             let session = Session::open(connection)?;
-            session.client.send(&Request::new(Method::DELETE, &path)).await?;
+            session.client.send(&Request::new(Method::DELETE, &path).repeatable()).await?;
             print(format!("key {key} deleted; all tokens signed with it are revoked"))?;
             match TokenKind::from_flags(kind_flags) {
                 TokenKind::Users => Ok(()),

@@ -55,7 +55,7 @@ pub(crate) async fn revoke(args: &RevokeZoneArgs) -> Result<(), Failure> {
         args.certificate.as_deref().map(|file| read_serial(file, name)).transpose()?;
     let client = Session::open(&args.connection)?.client;
     let body = json!({"certificate": certificate, "clientTime": now().0});
-    let request = Request::post(&["zones", name, "_revoke"], body).repeatable();
+    let request = Request::post(&["zones", name, "_revoke"], body).idempotent()?;
     let response = require_global(client.send(&request).await)?.body;
     print(format!(
         "zone {name} is disconnected from the global control plane: all its certificates \

@@ -43,8 +43,7 @@ impl World {
     }
 
     fn revoke(&mut self, zone: &str) {
-        let (transaction, _) =
-            crate::zones::revoke(&self.0, zone, None, crate::zones::now()).unwrap();
+        let transaction = crate::zones::revoke(&self.0, zone, None, crate::zones::now()).unwrap();
         self.0 = preview(&self.0, &transaction).unwrap();
     }
 

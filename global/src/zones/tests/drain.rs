@@ -36,3 +36,28 @@ async fn drain_and_undrain_sync_to_zones() {
     let leftover = global.store.snapshot().get(&ZoneStatus::key("west")).cloned();
     assert_eq!(leftover, None, "the status is deleted with its zone");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_copy_of_request_does_not_undo_later_change() {
+    let global = Global::start().await;
+    let since = Kind::ZoneStatus.info().since;
+    global.wait_until("the cluster version", |state| state.cluster_version() >= since).await;
+    put(&global.store, Role::Global, "west", &Zone::default()).await;
+    let is_draining = || global.store.snapshot().zone_status("west").draining;
+
+    let unchanged = global.post_with_key("/zones/west/_undrain", "first").await;
+    assert_eq!(unchanged["changed"], false, "{unchanged}");
+    global.post_with_key("/zones/west/_drain", "second").await;
+
+    let replayed = global.post_with_key("/zones/west/_undrain", "first").await;
+    assert!(is_draining());
+    assert_eq!(replayed["changed"], false, "{replayed}");
+
+    global.call("POST", "/zones/west/_undrain").await;
+    let replayed = global.post_with_key("/zones/west/_drain", "second").await;
+    assert!(!is_draining());
+    assert_eq!(replayed["changed"], true, "{replayed}");
+
+    let reused = global.post_with_key("/zones/west/_drain", "first").await;
+    assert_eq!(reused["status"], 422, "{reused}");
+}

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use higuma_kds::Certificate;
-use higuma_model::{Audience, Draft, Spec, ca_private_key_key, ca_revocations_key, zone_ca_key};
+use higuma_model::{
+    Audience, Draft, Spec, ZoneRevocations, ca_private_key_key, ca_revocations_key, zone_ca_key,
+};
 use higuma_serve::pki::{CertInfo, revocation_lists};
 
 use super::*;
@@ -59,7 +61,7 @@ async fn request_returns_after_all_zone_cas_are_revoked() {
 async fn reconciler_finishes_interrupted_revocation() {
     let (global, _reconciler) = with_offline_zone().await;
     let state = global.store.snapshot();
-    global.store.write(&revoke(&state, "east", None, now()).unwrap().0).await.unwrap();
+    global.store.write(&revoke(&state, "east", None, now()).unwrap()).await.unwrap();
     global.wait_until("the list", |now| revoked(now).contains(&serial(&state).unwrap())).await;
 }
 
@@ -87,7 +89,7 @@ async fn rejects_revoked_certificate_under_another_zone_name() {
     let global = Global::start().await;
     let state = global.store.snapshot();
     let state =
-        higuma_store::preview(&state, &revoke(&state, "east", None, now()).unwrap().0).unwrap();
+        higuma_store::preview(&state, &revoke(&state, "east", None, now()).unwrap()).unwrap();
     for (issued_to, accepted) in [("east", false), ("west", true)] {
         let zones = vec![issued_to.to_owned()];
         let hello = Hello {
@@ -103,4 +105,17 @@ async fn rejects_revoked_certificate_under_another_zone_name() {
         };
         assert_eq!(global.registry.check_admitted(&hello, &state).is_ok(), accepted, "{issued_to}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_copy_of_request_does_not_revoke_new_certificates() {
+    let (global, _reconciler) = with_offline_zone().await;
+
+    let first = global.post_with_key("/zones/east/_revoke", "key").await;
+    assert!(first["validFrom"].is_i64(), "{first}");
+    let revocations = ZoneRevocations::load(&global.store.snapshot(), "east");
+
+    let replayed = global.post_with_key("/zones/east/_revoke", "key").await;
+    assert_eq!(replayed["validFrom"], first["validFrom"]);
+    assert_eq!(ZoneRevocations::load(&global.store.snapshot(), "east"), revocations);
 }
