@@ -45,8 +45,6 @@ pub(crate) struct ApiResponse {
     /// `ETag`: the version of the resource's last change.
     pub(crate) modified_at: Option<u64>,
     pub(crate) body: Value,
-    /// Whether an earlier attempt may already have applied the request.
-    pub(crate) retried: bool,
 }
 
 /// An error response from a server. The request had no effect.

@@ -209,9 +209,8 @@ impl Client {
                 }
                 let is_answered = matches!(outcome, Outcome::Busy(..));
                 let reason = match outcome {
-                    Outcome::Success(mut response) => {
+                    Outcome::Success(response) => {
                         self.preferred.store(server, Ordering::Relaxed);
-                        response.retried = unknown;
                         return Ok(response);
                     }
                     Outcome::Rejected(rejection) => {
@@ -464,13 +463,7 @@ impl ResponseHead {
             };
             let (version, modified_at) = (self.version, self.modified_at);
             let created = self.status == StatusCode::CREATED;
-            return Outcome::Success(ApiResponse {
-                created,
-                version,
-                modified_at,
-                body,
-                retried: false,
-            });
+            return Outcome::Success(ApiResponse { created, version, modified_at, body });
         }
         let rejection =
             Rejection::parse(self.status, json.as_ref(), &text, address::display(server));

@@ -124,7 +124,7 @@ async fn tries_servers_in_order() {
     let (busy, healthy) = (FakeServer::serve(vec![BUSY]), FakeServer::serve(vec![CREATED, OK]));
     let client = client(&[dead, busy.addr, healthy.addr]);
     let response = client.send(&put()).await.unwrap();
-    assert!(response.created && !response.retried);
+    assert!(response.created);
     assert_eq!((response.version, response.modified_at), (Some(12), Some(12)));
     // The next request starts at the server that responded last.
     let response = client.send(&put()).await.unwrap();
@@ -169,11 +169,10 @@ async fn rejection_is_not_retried() {
 }
 
 #[tokio::test]
-async fn interrupted_write_is_retried_and_flagged() {
+async fn interrupted_write_is_retried() {
     for failure in [Action::Hangup, UNKNOWN, Action::Respond("200 OK", "<html>")] {
         let (first, second) = (FakeServer::serve(vec![failure]), FakeServer::serve(vec![OK]));
-        let response = client(&[first.addr, second.addr]).send(&put()).await.unwrap();
-        assert!(response.retried);
+        client(&[first.addr, second.addr]).send(&put()).await.unwrap();
         assert_eq!(second.requests(), ["PUT /meshes/default"]);
         first.thread.join().unwrap();
     }
@@ -266,8 +265,7 @@ async fn read_is_retried_after_error_of_load_balancer() {
 async fn interrupted_read_is_retried() {
     let (first, second) = (FakeServer::serve(vec![Action::Hangup]), FakeServer::serve(vec![OK]));
     let request = Request::list(Kind::TrafficRoute, Some("a b")).query("size", "7");
-    let response = client(&[first.addr, second.addr]).send(&request).await.unwrap();
-    assert!(!response.retried);
+    client(&[first.addr, second.addr]).send(&request).await.unwrap();
     assert_eq!(second.requests(), ["GET /meshes/a%20b/traffic-routes?size=7"]);
 }
 
