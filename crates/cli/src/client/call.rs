@@ -250,7 +250,9 @@ impl Request {
 
     /// Returns the error for attempts that all failed without effect.
     pub(super) fn unavailable(&self, attempts: Vec<Attempt>) -> CallError {
-        CallError::Unavailable { request: self.summary(), is_write: self.is_write(), attempts }
+        // To the user, the dry run that precedes a write is part of it.
+        let is_write = self.method != Method::GET;
+        CallError::Unavailable { request: self.summary(), is_write, attempts }
     }
 
     /// Returns the error for attempts of which one may have taken effect.
