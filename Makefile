@@ -1,6 +1,6 @@
-# Development builds all use this selection. A narrower one would resolve different features and
+# Builds for tests all use this selection. A narrower one would resolve different features and
 # rebuild the dependencies.
-SELECT := --workspace --all-targets --locked
+SELECT := --workspace --all-targets --locked --profile test
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 BIN := $(TARGET_DIR)/debug
 STEP := scripts/step
