@@ -30,6 +30,7 @@ x-control-plane-env: &control-plane-env
   HIGUMA_DATA_DIR: /var/lib/higuma
   HIGUMA_SECRETS_KEY_FILE: /etc/higuma/pki/secrets.keys
   HIGUMA_DIAGNOSTICS_BIND: 0.0.0.0
+  HIGUMA_LOCALHOST_IS_ADMIN: "true" # For the setup job. Only for a lab.
 x-proxy-env: &proxy-env
   <<: *env
   HIGUMA_DIAGNOSTICS: 0.0.0.0:5680

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use higuma_model::{Loopback, Role};
 use higuma_rest::expiry::{self, Credentials};
-use higuma_rest::{Api, BuiltinAuthority, Slots, members_tls, roles, stateful_set};
+use higuma_rest::{
+    Api, BuiltinAuthority, LocalCredential, Slots, members_tls, roles, stateful_set,
+};
 use higuma_serve::mutant::uses_small_log;
 use higuma_serve::{
     Metrics, Readiness, RestListeners, Tasks, Transport, diagnostics, listen, mutant, transport,
@@ -87,6 +89,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     let zone_registry = serve_zones(&store, &args, &metrics, (kds, transport), &mut tasks);
     zone_registry.reports.share_credentials(&credentials);
     tasks.spawn("readiness", track_readiness(zone_registry.clone(), ready.clone(), tasks.token()));
+    let local_credential = LocalCredential::generate(&args.data_dir, args.rest_address())?;
     let api = Arc::new(Api {
         store: store.clone(),
         role: Role::Global,
@@ -95,6 +98,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         quota: args.state_quota,
         loopback: Loopback::Denied,
         localhost_is_admin: args.rest.localhost_is_admin,
+        local_credential: Some(local_credential.clone()),
         roles,
         version: env!("CARGO_PKG_VERSION"),
         mutant: mutant.and_then(Mutant::as_rest),
@@ -103,7 +107,8 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     });
     expiry::monitor(&api, &metrics, &mut tasks);
     kubernetes::start(&args.kubernetes, &api, ready, &mut tasks).await?;
-    let rest = rest.run(zones::router(api, zone_registry), tasks.token());
+    let router = zones::router(api, zone_registry);
+    let rest = rest.run(router, tasks.token(), || local_credential.publish());
     tasks.spawn("REST and store", serve_until_shutdown(store, rest, tasks.token()));
     tasks.run_until_signal(SHUTDOWN_TIMEOUT).await
 }

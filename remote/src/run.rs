@@ -13,8 +13,8 @@ use higuma_model::Role;
 use higuma_model::spec::CaParams;
 use higuma_rest::expiry::{self, Credentials};
 use higuma_rest::{
-    Api, Authority, AuthorityError, BuiltinAuthority, CaPair, Roles, Slots, members_tls, roles,
-    router, stateful_set,
+    Api, Authority, AuthorityError, BuiltinAuthority, CaPair, LocalCredential, Roles, Slots,
+    members_tls, roles, router, stateful_set,
 };
 use higuma_serve::axum::{Router, middleware};
 use higuma_serve::mutant::uses_small_log;
@@ -116,8 +116,10 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     dns::serve(&zone, dns, &metrics, &mut tasks)?;
     tasks.spawn("ADS", proxy_server(&zone, proxies, &transport).run(tasks.token()));
     let (sync_state_tx, sync_state) = watch::channel(None);
-    let api = api(&zone, sync_state, &args, (roles, credentials), (&metrics, &mut tasks));
-    tasks.spawn("REST", rest.run(api, tasks.token()));
+    let local_credential = LocalCredential::generate(&args.data_dir, args.rest_address())?;
+    let access = ApiAccess { roles, credentials, local_credential: local_credential.clone() };
+    let api = api(&zone, sync_state, &args, access, (&metrics, &mut tasks));
+    tasks.spawn("REST", rest.run(api, tasks.token(), || local_credential.publish()));
     report_store_ready(&zone, &ready);
     tasks.spawn("certificates", revoked::record_certificates(zone.clone(), transport.clone()));
     let global = GlobalSync {
@@ -162,12 +164,19 @@ fn report_store_ready(zone: &Zone, ready: &watch::Sender<Readiness>) {
     }
 }
 
+/// The roles and credentials of the REST API.
+struct ApiAccess {
+    roles: watch::Receiver<Arc<Roles>>,
+    credentials: Credentials,
+    local_credential: LocalCredential,
+}
+
 /// Builds the zone's REST API and starts the expiry monitors.
 fn api(
     zone: &Arc<Zone>,
     sync_state: SyncState,
     args: &RunArgs,
-    (roles, credentials): (watch::Receiver<Arc<Roles>>, Credentials),
+    ApiAccess { roles, credentials, local_credential }: ApiAccess,
     (metrics, tasks): (&Metrics, &mut Tasks),
 ) -> Router {
     tasks.spawn("credential notices", expiries::refresh(zone.clone(), credentials.clone()));
@@ -179,6 +188,7 @@ fn api(
         quota: args.state_quota,
         loopback: args.loopback(),
         localhost_is_admin: args.rest.localhost_is_admin,
+        local_credential: Some(local_credential),
         roles,
         version: env!("CARGO_PKG_VERSION"),
         mutant: None,

@@ -67,8 +67,8 @@ pub(crate) async fn open_after_leader_sync(
 }
 
 /// REST paths that do not depend on mesh state.
-const ALWAYS_SERVED: [&str; 6] =
-    ["/gui", "/openapi.json", "/who-am-i", "/_kds", "/_cluster", "/_backup"];
+const ALWAYS_SERVED: [&str; 7] =
+    ["/gui", "/openapi.json", "/who-am-i", "/_local-admin", "/_kds", "/_cluster", "/_backup"];
 
 /// Middleware that rejects REST requests before the first sync and while the replica is
 /// partitioned.

@@ -18,6 +18,7 @@ pub mod cluster;
 pub mod diagnose;
 pub mod history;
 pub mod insight;
+pub mod local_admin;
 pub mod migration;
 pub mod plan;
 pub mod progress;

@@ -20,7 +20,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 
 use crate::{demo_app, dev, generate, lab};
 pub(crate) use client::{
-    CompletionArgs, ConfigArgs, ConfigCommand, Connection, ManArgs, VersionArgs,
+    CompletionArgs, ConfigArgs, ConfigCommand, Connection, GuiArgs, ManArgs, VersionArgs,
 };
 pub(crate) use cluster::{
     AddArgs, ClusterCommand, RemoveArgs, ReplaceArgs, RotateArgs, StatusArgs, TransferArgs,
@@ -113,6 +113,8 @@ See docs/guides/migrate-from-kuma.md for the steps.")]
     Plan(PlanArgs),
     /// Check the health of the deployment
     Check(CheckArgs),
+    /// Open the web GUI, signed in
+    Gui(GuiArgs),
     /// Back up the global control plane to a file
     Backup(BackupArgs),
     /// Restore a global cluster from a backup, or verify one

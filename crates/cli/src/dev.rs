@@ -111,8 +111,9 @@ pub(crate) async fn join(args: &mut higuma_dp::RunArgs) -> Result<()> {
 fn zone_args(args: &DevArgs, dir: &StateDir) -> Result<higuma_remote::RunArgs> {
     let DevArgs { bind, proxy_port, rest_port, dns_port, .. } = args;
     let flags = format!(
-        "dev --zone {NAME} --allow-loopback-addresses --bind {bind} --proxy-port {proxy_port} \
-         --rest-port {rest_port} --dns-port {dns_port} --diagnostics-port 0 --https-port 0"
+        "dev --zone {NAME} --allow-loopback-addresses --localhost-is-admin --bind {bind} \
+         --proxy-port {proxy_port} --rest-port {rest_port} --dns-port {dns_port} \
+         --diagnostics-port 0 --https-port 0"
     );
     let files = [
         ("--data-dir", "data"),

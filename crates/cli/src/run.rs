@@ -30,6 +30,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
         Command::Diagnose(args) => commands::diagnose(&args).await,
         Command::Plan(args) => commands::plan(&args).await,
         Command::Check(args) => commands::check(&args).await,
+        Command::Gui(args) => commands::gui(&args).await,
         Command::Backup(args) => commands::backup(&args).await,
         Command::Restore(args) => commands::restore(&args),
         Command::Cluster { command } => commands::cluster(&command).await,

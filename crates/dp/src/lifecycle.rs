@@ -82,7 +82,8 @@ async fn serve_metrics(
 ) -> anyhow::Result<SocketAddr> {
     let bound = scrape::bind(agent.cached_metrics_port()).await;
     let (listener, address) = bound.context("failed to bind a loopback port for metrics")?;
-    let router = scrape::router(agent.admin.clone(), sidecar.dns_port.is_some())?;
+    let is_transparent = sidecar.dns_port.is_some();
+    let router = scrape::router(agent.admin.clone(), agent.scrapes.clone(), is_transparent)?;
     tasks.spawn("metrics", HttpServer::new(listener, router).run(tasks.token()));
     Ok(address)
 }

@@ -27,6 +27,7 @@ use tonic::Code;
 use crate::bootstrap::{self, Request, SelectError};
 use crate::control_plane::{Body, Client, Connection};
 use crate::ports::Ports;
+use crate::scrape::IssuedConfigs;
 use crate::status::{Link, Status};
 use crate::{AdminAddress, ControlPlane, lock};
 pub(crate) use accepted::{AckTracker, Resources};
@@ -49,6 +50,7 @@ pub(crate) struct Relay<'a> {
     pub(crate) request: &'a Request,
     pub(crate) status: &'a Status,
     pub(crate) accepted: &'a Mutex<AckTracker>,
+    pub(crate) scrapes: &'a IssuedConfigs,
     pub(crate) ports: &'a Ports,
     pub(crate) admin: &'a AdminAddress,
     /// Once cancelled, no new stream is opened: it could register a proxy that has left.
@@ -292,6 +294,8 @@ impl Relay<'_> {
     }
 
     async fn send(&self, envoy: &mpsc::Sender<Bytes>, message: Bytes) -> Result<(), CloseReason> {
+        let response = wire::Response::decode(message.clone())?;
+        self.scrapes.record(&response.type_url, &response.resources)?;
         lock(self.accepted).on_response(&message)?;
         envoy.send(message).await.map_err(|_| CloseReason::Envoy)
     }

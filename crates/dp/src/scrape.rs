@@ -1,6 +1,7 @@
 //! The proxy's Prometheus endpoint, which merges Envoy and application metrics. Envoy forwards
 //! scrapes here, with the mesh's metrics settings in a header.
 
+mod issued;
 mod otlp;
 mod select;
 mod text;
@@ -23,6 +24,7 @@ use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
+pub(crate) use issued::IssuedConfigs;
 use text::{Families, escape_label};
 
 use crate::call::{self, CallError};
@@ -66,6 +68,7 @@ struct Scraper {
     client: Client,
     is_transparent: bool,
     exporter: otlp::Exporter,
+    issued: Arc<IssuedConfigs>,
 }
 
 /// Binds a loopback port: `preferred` if it is free, otherwise any.
@@ -81,11 +84,15 @@ pub(crate) async fn bind(preferred: Option<u16>) -> std::io::Result<(TcpListener
     Ok((listener, address))
 }
 
-pub(crate) fn router(admin: AdminAddress, is_transparent: bool) -> Result<Router, CallError> {
+pub(crate) fn router(
+    admin: AdminAddress,
+    issued: Arc<IssuedConfigs>,
+    is_transparent: bool,
+) -> Result<Router, CallError> {
     let client = call::client(None, SCRAPE_TIMEOUT)?;
     let exporter = otlp::Exporter::new();
-    let scraper =
-        Arc::new(Scraper { envoy: Admin::new(&admin)?, admin, client, is_transparent, exporter });
+    let envoy = Admin::new(&admin)?;
+    let scraper = Arc::new(Scraper { envoy, admin, client, is_transparent, exporter, issued });
     Ok(Router::new()
         .route("/metrics", get(handle))
         .route("/export", get(export))
@@ -94,23 +101,30 @@ pub(crate) fn router(admin: AdminAddress, is_transparent: bool) -> Result<Router
 
 type Failure = (StatusCode, String);
 
-fn parse(headers: &HeaderMap) -> Result<ScrapeConfig, Failure> {
-    let json = headers.get(SCRAPE_CONFIG_HEADER).and_then(|config| hex::decode(config).ok());
-    let config = json.map(|json| serde_json::from_slice(&json)).transpose();
-    Ok(config.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?.unwrap_or_default())
+/// Returns the configuration that a request selects.
+fn requested_config(scraper: &Scraper, headers: &HeaderMap) -> Result<ScrapeConfig, Failure> {
+    let header = headers.get(SCRAPE_CONFIG_HEADER);
+    let Some(header) = header.filter(|header| scraper.issued.contains(header.as_bytes())) else {
+        let reason = "this port serves only Envoy; scrape the port that the mesh configures";
+        return Err((StatusCode::FORBIDDEN, reason.to_owned()));
+    };
+
+    let json = hex::decode(header).map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
+    serde_json::from_slice(&json).map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
 }
 
 async fn handle(
     State(scraper): State<Arc<Scraper>>,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    Ok(([(header::CONTENT_TYPE, TEXT_FORMAT)], collect(&scraper, &parse(&headers)?).await?)
-        .into_response())
+    let config = requested_config(&scraper, &headers)?;
+    let metrics = collect(&scraper, &config).await?;
+    Ok(([(header::CONTENT_TYPE, TEXT_FORMAT)], metrics).into_response())
 }
 
 /// Exports once. Envoy's health checks request this at the configured interval.
 async fn export(State(scraper): State<Arc<Scraper>>, headers: HeaderMap) -> Result<(), Failure> {
-    let mut config = parse(&headers)?;
+    let mut config = requested_config(&scraper, &headers)?;
     let to =
         config.export.take().ok_or_else(|| (StatusCode::BAD_REQUEST, "no collector".to_owned()))?;
     let labels = std::mem::take(&mut config.labels);

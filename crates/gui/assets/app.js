@@ -110,7 +110,9 @@ function signIn(error) {
   replace(view, h("div.narrow", heading("Sign in"), card(null, error && failure({ title: error.title, message: error.message }),
     h("form.fields", attrs({ onsubmit }), h("label.grow", "User token", field), h("button.primary", "Sign in")),
     h("p.muted", "The token is kept only in this tab. An administrator can issue one:"),
-    command("generate", "user-token", "--name", "ann", "--group", "operators", "--valid-for", "8h"))));
+    command("generate", "user-token", "--name", "ann", "--group", "operators", "--valid-for", "8h"),
+    h("p.muted", "As root on the control plane's host, this prints a link that signs you in:"),
+    command("gui"))));
   field.focus();
 }
 
@@ -123,6 +125,15 @@ async function loadMeshes() {
     currentMesh ??= after[0];
     showNavigation(parseRoute());
   }
+}
+
+/** Takes the token from a link of `higuma gui`, and removes it from the URL. Returns whether there was one. */
+function acceptLink() {
+  const [, value] = location.hash.match(/^#token=([!-~]+)$/) ?? [];
+  if (!value) return false;
+  token.set(value);
+  window.history.replaceState(null, "", location.pathname);
+  return true;
 }
 
 async function start() {
@@ -150,4 +161,6 @@ addEventListener("keydown", (event) => {
   event.preventDefault();
   field.focus();
 });
+addEventListener("hashchange", () => acceptLink() && location.reload());
+acceptLink();
 start();

@@ -408,7 +408,7 @@ impl Sender {
                 (from, Phase::MidVersion(PendingDiff { from, diff, state, listed }))
             }
         };
-        self.rejections.supersede(&contents);
+        self.rejections.record_batch(&contents);
         let entries = contents.entries();
         let batch_bytes = contents.size();
         let responses = self.responses(contents)?;

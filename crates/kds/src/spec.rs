@@ -100,7 +100,7 @@ fn has_unknown_fields(message: &DynamicMessage) -> bool {
 
 /// Converts a peer's spec to its stored form. Keeps fields that this version does not use, and
 /// rejects malformed ones.
-pub(crate) fn canonical(kind: Kind, spec: Value) -> Result<Spec, SpecError> {
+fn canonical(kind: Kind, spec: Value) -> Result<Spec, SpecError> {
     let invalid = |reason: String| SpecError::Invalid { message: message_name(kind), reason };
     let Value::Object(fields) = spec else {
         return Err(invalid("expected an object".to_owned()));

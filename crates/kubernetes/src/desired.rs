@@ -158,10 +158,13 @@ impl Desired {
         placement: &Placement,
         is_rejected: impl Fn(&Source) -> bool,
     ) -> Vec<&'a Resource> {
-        let mut wanted = BTreeSet::<Key>::new();
+        // An object in another namespace does not keep a resource, even if it wants the same name.
+        let mut wanted = BTreeSet::<(Key, &str)>::new();
         let mut invalid = BTreeSet::new();
         for (source @ (kind, (namespace, name), _), entry) in &self.entries {
-            wanted.extend(entry.document.iter().map(Document::key));
+            if let Ok(document) = &entry.document {
+                wanted.insert((document.key(), source_namespace(&document.labels)));
+            }
             if entry.document.is_err() || is_rejected(source) {
                 let names = [name.to_string(), format!("{name}.{namespace}")];
                 invalid.extend(names.map(|name| (*kind, name, &**namespace)));
@@ -171,8 +174,7 @@ impl Desired {
         let stored = kinds.flat_map(|kind| snapshot.of_kind(kind)).map(AsRef::as_ref);
         let is_obsolete = |resource: &&Resource| {
             let (key, source) = (&resource.key, resource.source_cluster());
-            let namespace =
-                resource.labels.get(labels::SOURCE_NAMESPACE).map_or("", String::as_str);
+            let namespace = source_namespace(&resource.labels);
             let is_generated = key.kind() == Kind::ClusterService
                 || resource
                     .labels
@@ -184,7 +186,7 @@ impl Desired {
             };
             listed.is_some_and(|uid| source == Some(uid))
                 && resource.owner == placement.role.owner()
-                && !wanted.contains(key)
+                && !wanted.contains(&(key.clone(), namespace))
                 && !invalid.contains(&(key.kind(), key.name().to_owned(), namespace))
         };
         stored.filter(is_obsolete).collect()
@@ -195,6 +197,10 @@ impl Desired {
         let meshes = self.cluster.manifests.get(&Kind::Mesh);
         meshes.is_some_and(|meshes| meshes.cluster.is_some() && meshes.items.is_empty())
     }
+}
+
+fn source_namespace(labels: &Labels) -> &str {
+    labels.get(labels::SOURCE_NAMESPACE).map_or("", String::as_str)
 }
 
 fn from_manifest(

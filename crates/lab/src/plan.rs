@@ -153,6 +153,7 @@ impl Planner<'_> {
         let mut settings = Settings::new()
             .flag("--bind", self.address)
             .flag("--data-dir", format!("data/{}", self.node.name))
+            .flag("--localhost-is-admin", true)
             .flag("--tls-ca", "pki/ca.pem")
             .flag("--tls-cert", format!("pki/{identity}.pem"))
             .flag("--tls-key", format!("pki/{identity}-key.pem"))

@@ -44,9 +44,9 @@ pub use address::{Loopback, advertise_error, advertised_addresses};
 pub use admission::{
     Admission, AdmittedChange, CLUSTER_KEYS_PREFIX, CaRequest, CaSource, Intent,
     MAX_AVAILABLE_SERVICES_BYTES, MAX_RESOURCE_BYTES, MIRROR_PREFIX, Precondition, Rejection, Role,
-    TransactionBuilder, ca_certificate_key, ca_private_key_key, ca_revocations_key, ca_secret,
-    ca_spares_key, cluster_keys, is_internal_secret, owned_by, read_set, zone_ca_key,
-    zone_ca_prefix,
+    SendingZone, TransactionBuilder, attribute_to_zone, ca_certificate_key, ca_private_key_key,
+    ca_revocations_key, ca_secret, ca_spares_key, cluster_keys, is_internal_secret, owned_by,
+    read_set, zone_ca_key, zone_ca_prefix,
 };
 pub use backoff::Backoff;
 pub use cluster_name::{ClusterName, InvalidClusterName, PROXY_URI_PREFIX};

@@ -7,8 +7,8 @@ use serde_json::Value;
 use crate::names::MAX_PREFIX_BYTES;
 use crate::violation::path;
 use crate::{
-    Audience, Key, Kind, Labels, MAX_RESOURCE_BYTES, Owner, Resource, Snapshot, Spec, Violation,
-    hashed_name, labels, unhashed_name,
+    Audience, Key, Kind, Labels, Owner, Resource, Snapshot, Spec, Violation, hashed_name, labels,
+    unhashed_name,
 };
 
 /// Maximum total size of one zone's policies. Other zones may have to store them, so this is far
@@ -18,9 +18,6 @@ pub const MAX_ZONE_POLICY_BYTES: usize = 8 << 20;
 /// Maximum number of labels on a zone's policy. Each takes more space in KDS than in the store, and
 /// a policy must fit in one batch.
 const MAX_LABELS: usize = 256;
-
-/// Allowance for the labels and the name suffix that control planes add to a policy.
-const COMPUTED_BYTES: usize = 2048;
 
 /// Returns the role of a policy.
 ///
@@ -96,7 +93,7 @@ fn has_subset(value: &Value) -> bool {
     }
 }
 
-fn to_value(spec: &Spec) -> Value {
+pub(crate) fn to_value(spec: &Spec) -> Value {
     match spec {
         Spec::Json(json) => serde_json::from_str(json).unwrap_or_default(),
         Spec::Secret(_) => Value::Null,
@@ -134,38 +131,6 @@ impl Resource {
     /// Returns whether this is a targetRef policy that a zone owns.
     pub fn is_zone_policy(&self) -> bool {
         self.key.kind().info().is_target_ref_policy() && self.owner != Owner::Global
-    }
-
-    /// Validates a policy that `zone` sent, and recomputes everything that determines its reach.
-    ///
-    /// # Errors
-    /// Fails if admission in that zone would have rejected the policy's size or role.
-    pub fn enforce_zone_policy(&mut self, zone: &str) -> Result<(), Violation> {
-        self.owner = Owner::zone(zone);
-        self.status = None;
-        let computed =
-            [(labels::ORIGIN, "zone"), (labels::ZONE, zone), (labels::MESH, self.key.mesh())];
-        self.labels.extend(computed.map(|(label, value)| (label.to_owned(), value.to_owned())));
-        if self.size() > MAX_RESOURCE_BYTES + COMPUTED_BYTES {
-            return Err(Violation::new("spec", format!("exceeds {MAX_RESOURCE_BYTES} bytes")));
-        }
-        role(&self.labels, &to_value(&self.spec))?;
-        set_role_label(&mut self.labels, &self.spec);
-        self.audience = audience(&self.owner, self.key.kind(), &self.labels, &self.spec);
-        Ok(())
-    }
-
-    /// Checks that the copy of a policy of `zone` has a name that no other owner can use.
-    ///
-    /// # Errors
-    /// Fails unless the name is derived from the display name and the zone.
-    pub fn check_zone_copy_name(&self, zone: &str) -> Result<(), Violation> {
-        let original = Key::new(self.key.kind(), self.key.mesh(), self.display_name());
-        check_zone_metadata(original.name(), &self.labels)?;
-        if zone_copy_key(&original, zone) != self.key {
-            return Err(Violation::new("name", format!("is not a name of zone {zone}")));
-        }
-        Ok(())
     }
 }
 

@@ -214,6 +214,8 @@ pub mod labels {
     pub const DISPLAY_NAME: &str = "kuma.io/display-name";
     pub const EFFECT: &str = "kuma.io/effect";
     pub const ENV: &str = "kuma.io/env";
+    /// If `disabled`, a zone's resource is not sent to the global control plane.
+    pub const KDS_SYNC: &str = "kuma.io/kds-sync";
     /// The controller that generated a resource, and overwrites changes to it.
     pub const MANAGED_BY: &str = "kuma.io/managed-by";
     pub const MESH: &str = "kuma.io/mesh";

@@ -19,6 +19,7 @@ use tokio::sync::watch::Receiver;
 use crate::check::Measurement;
 use crate::error::ApiError;
 use crate::index::{self, Indexes};
+use crate::local_admin::LocalCredential;
 use crate::mutant::Mutant;
 use crate::progress::Progress;
 use crate::response::VERSION_HEADER;
@@ -67,6 +68,8 @@ pub struct Api {
     pub loopback: Loopback,
     /// Whether loopback callers are administrators without a token.
     pub localhost_is_admin: bool,
+    /// `None` if there is no data directory to hold the credential, as in tests.
+    pub local_credential: Option<LocalCredential>,
     /// Permissions of non-admin users.
     pub roles: Receiver<Arc<Roles>>,
     /// The version of this binary.

@@ -19,7 +19,7 @@ pub(crate) const AUTHENTICATED: &str = "mesh-system:authenticated";
 pub(crate) const ANONYMOUS: &str = "mesh-system:anonymous";
 pub(crate) const UNAUTHENTICATED: &str = "mesh-system:unauthenticated";
 
-/// Name recorded in the history for a loopback caller.
+/// Name recorded in the history for the local administrator.
 const LOCALHOST: &str = "localhost admin";
 
 /// Prefixes of headers that reverse proxies add. If one is present, the peer is not the real
@@ -55,8 +55,8 @@ pub(crate) struct Caller {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum AuthMethod {
-    /// The request's source address.
-    Address,
+    /// The local administrator's credential, or a loopback address with `--localhost-is-admin`.
+    Local,
     Token(VerifiedCredential),
     Anonymous,
 }
@@ -64,16 +64,12 @@ enum AuthMethod {
 impl Caller {
     /// Treats a loopback caller as administrator, as Kuma does, and any other as anonymous.
     pub(crate) fn from_address(request: &Parts) -> Self {
-        if is_local(request) {
-            let groups = vec![ADMIN.into(), AUTHENTICATED.into()];
-            return Self {
-                name: ADMIN.into(),
-                groups,
-                auth: AuthMethod::Address,
-                roles: Arc::default(),
-            };
-        }
-        Self::anonymous()
+        if is_local(request) { Self::local_admin() } else { Self::anonymous() }
+    }
+
+    pub(crate) fn local_admin() -> Self {
+        let groups = vec![ADMIN.into(), AUTHENTICATED.into()];
+        Self { name: ADMIN.into(), groups, auth: AuthMethod::Local, roles: Arc::default() }
     }
 
     /// Creates a caller from a verified token.
@@ -112,7 +108,7 @@ impl Caller {
     pub(crate) fn token(&self) -> Option<&VerifiedCredential> {
         match &self.auth {
             AuthMethod::Token(token) => Some(token),
-            AuthMethod::Address | AuthMethod::Anonymous => None,
+            AuthMethod::Local | AuthMethod::Anonymous => None,
         }
     }
 
@@ -162,20 +158,24 @@ impl Caller {
 
     /// Returns the name to record in the history.
     pub(crate) fn audit_name(&self) -> &str {
-        if self.auth == AuthMethod::Address { LOCALHOST } else { &self.name }
+        if self.auth == AuthMethod::Local { LOCALHOST } else { &self.name }
     }
 }
 
 /// Returns whether a request originates on this host, excluding reverse proxies and cross-origin
 /// browser requests (Kuma's `localhostIsAdmin`).
 fn is_local(request: &Parts) -> bool {
-    let Some(peer) = request.extensions.get::<Peer>() else { return false };
     let headers = &request.headers;
     let host = host(&request.uri, headers);
-    is_loopback(peer.addr.ip())
+    is_from_loopback(request)
         && !is_forwarded(request)
         && host.as_deref().is_none_or(is_loopback_host)
         && is_same_origin(headers, host.as_deref())
+}
+
+/// Returns whether the connection of a request has a loopback source address.
+pub(crate) fn is_from_loopback(request: &Parts) -> bool {
+    request.extensions.get::<Peer>().is_some_and(|peer| is_loopback(peer.addr.ip()))
 }
 
 /// Detects a reverse proxy. A plain nginx `proxy_pass` adds no header but uses HTTP/1.0, unlike

@@ -16,7 +16,7 @@ use crate::caller::Caller;
 use crate::error::{Action, ApiError};
 use crate::permission::{RequiredPermission, Rule};
 use crate::response::ApiResponse;
-use crate::{body, cluster, routes, tokens};
+use crate::{body, cluster, local_admin, routes, tokens};
 
 /// Total bytes of in-flight requests from token users, and the minimum charge per request. Together
 /// they match the store's limits of 64 MiB and 1,024 pending writes.
@@ -106,8 +106,13 @@ fn charge(
 
 /// Identifies the caller. A token takes precedence over a loopback address.
 async fn authenticate(api: &Api, parts: &Parts) -> Result<Caller, ApiError> {
-    let verify =
-        |state: &Snapshot| tokens::caller(&parts.headers, state, now(), api.localhost_is_admin);
+    if let Some(token) = tokens::bearer_token(&parts.headers)?
+        && token.starts_with(local_admin::TOKEN_PREFIX)
+    {
+        return local_admin::authenticate(api, parts, token);
+    }
+
+    let verify = |state: &Snapshot| tokens::caller(&parts.headers, state, now());
     let local = api.store.snapshot();
     let mut verified = verify(&local);
 
@@ -159,7 +164,8 @@ fn authorize(caller: &Caller, parts: &Parts) -> Result<(), ApiError> {
         Some(_) if caller.is_anonymous() => Err(ApiError::unauthenticated(
             "a user token is required, sent as \"Authorization: Bearer TOKEN\": an \
              administrator can issue one with `higuma generate user-token`; pass it to \
-             `higuma` with --token-file, HIGUMA_TOKEN or a context",
+             `higuma` with --token-file, HIGUMA_TOKEN or a context. On the control plane's \
+             own host, you can instead run `higuma` as root or as the control plane's user",
         )),
         Some(reason) => Err(ApiError::forbidden(caller, reason)),
     }

@@ -106,6 +106,7 @@ impl Server {
             quota: QUOTA,
             loopback: Loopback::Denied,
             localhost_is_admin: true,
+            local_credential: None,
             roles: watch::channel(Arc::new(roles)).1,
             version: "0.0.0-test",
             mutant: None,

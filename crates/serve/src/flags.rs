@@ -79,12 +79,15 @@ pub struct RestFlags {
     pub https_key: Option<PathBuf>,
     /// Grant admin rights to loopback clients without a token
     ///
-    /// Create an administrator token before disabling this.
+    /// This includes every local user, and anyone who can make a proxy on this host connect to
+    /// loopback. Without it, `higuma` still needs no token as root or as this process's user.
     #[arg(
         long,
         env = "HIGUMA_LOCALHOST_IS_ADMIN",
         value_name = "BOOL",
-        default_value_t = true,
+        default_value_t = false,
+        num_args = 0..=1,
+        default_missing_value = "true",
         action = clap::ArgAction::Set,
         hide_short_help = true
     )]

@@ -72,12 +72,20 @@ impl RestListeners {
     }
 
     /// Serves `router` on both listeners until `stop` is canceled, then drains in-flight requests.
+    /// Calls `on_listening` once no other process can take the plaintext port, before any request.
     ///
     /// # Errors
     /// Fails if another process started listening on an address first. See also
     /// [`HttpServer::run`].
-    pub async fn run(self, router: Router, stop: CancellationToken) -> anyhow::Result<()> {
+    pub async fn run(
+        self,
+        router: Router,
+        stop: CancellationToken,
+        on_listening: impl FnOnce(),
+    ) -> anyhow::Result<()> {
         let plain = HttpServer::new(self.plain.listen()?, router.clone());
+        on_listening();
+
         let plain = plain.unread_timeout(UNREAD_TIMEOUT).run(stop.clone());
         let Some((listener, transport)) = self.https else { return plain.await };
         let https = HttpServer::new(listener.listen()?, router)

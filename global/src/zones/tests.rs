@@ -96,6 +96,7 @@ impl Global {
             quota: DEFAULT_QUOTA_BYTES,
             loopback: Loopback::Denied,
             localhost_is_admin: true,
+            local_credential: None,
             roles: watch::channel(Arc::default()).1,
             version: "0.0.0-test",
             mutant: None,

@@ -59,9 +59,9 @@ pub(crate) async fn run(args: &Args, report: &mut Report) -> Result<()> {
 
 impl<'a> Bench<'a> {
     async fn start(cluster: &'a Cluster) -> Result<Self> {
-        cluster
-            .run("helm install higuma deploy/chart -n kuma-system --create-namespace --wait")
-            .await?;
+        let install = "helm install higuma deploy/chart -n kuma-system --create-namespace --wait \
+            --set-string controlPlane.envVars.HIGUMA_LOCALHOST_IS_ADMIN=true";
+        cluster.run(install).await?;
         cluster.wait_for("kubectl get mesh default", "True").await?;
         cluster.apply("mesh.yaml", &format!("{MESH}---{ALLOW_ALL}")).await?;
         cluster.namespace("shop").await?;

@@ -52,6 +52,22 @@ pub(crate) struct Connection {
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
+  sudo higuma gui            # on a control plane's host
+  higuma gui --context prod  # with the context's token
+  kubectl -n kuma-system exec higuma-control-plane-0 -- higuma gui")]
+pub(crate) struct GuiArgs {
+    /// Print the link instead of opening a browser
+    ///
+    /// This is the default outside a desktop session. The link contains your token.
+    #[arg(long)]
+    pub(crate) print: bool,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+}
+
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
   higuma version
   higuma version --client -o json")]
 pub(crate) struct VersionArgs {

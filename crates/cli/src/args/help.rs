@@ -6,7 +6,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("Try it", "dev lab"),
     ("Resources", "get describe apply edit delete validate explain"),
     ("Migration", "import migrate"),
-    ("Troubleshooting", "check diagnose inspect plan"),
+    ("Troubleshooting", "check diagnose inspect plan gui"),
     ("Changes", "history diff rollback watch wait"),
     ("Operations", "cluster zone backup restore token generate"),
     ("Components", "global remote dp ingress egress"),

@@ -12,6 +12,7 @@
 pub(crate) mod address;
 pub(crate) mod call;
 pub(crate) mod context;
+mod local_admin;
 pub(crate) mod trust;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -26,6 +27,7 @@ use tokio::time::Instant;
 use crate::failure::Failure;
 use crate::output;
 use call::Effect;
+use local_admin::{Credential, LocalAdmin};
 use trust::{Token, Trust};
 
 pub(crate) use call::{ApiResponse, Attempt, CallError, Rejection, Request};
@@ -51,6 +53,8 @@ pub(crate) struct Client {
     preferred: AtomicUsize,
     /// Whether any server has accepted a connection, which shows that the addresses are right.
     has_connected: AtomicBool,
+    /// `None` unless the client may authenticate as the local administrator.
+    local_admin: Option<LocalAdmin>,
     /// Whether to print each request.
     pub(crate) is_verbose: bool,
 }
@@ -134,8 +138,28 @@ impl Client {
             timeout,
             preferred: AtomicUsize::new(0),
             has_connected: AtomicBool::new(false),
+            local_admin: None,
             is_verbose: false,
         })
+    }
+
+    /// Authenticates as the local administrator of each server whose credential this user can read.
+    pub(crate) fn use_local_admin(&mut self) {
+        self.local_admin = Some(LocalAdmin::default());
+    }
+
+    /// Returns the local administrator's credential for `server`, if this user can read it.
+    pub(crate) async fn local_credential(&self, server: &Url) -> Option<Credential> {
+        self.find_local_credential(server, self.timeout).await
+    }
+
+    async fn find_local_credential(&self, server: &Url, timeout: Duration) -> Option<Credential> {
+        self.local_admin.as_ref()?.credential(&self.http, server, timeout).await
+    }
+
+    /// Returns the server that responded last.
+    pub(crate) fn preferred_server(&self) -> &Url {
+        &self.servers[self.preferred.load(Ordering::Relaxed)]
     }
 
     pub(crate) fn servers(&self) -> &[Url] {
@@ -307,13 +331,57 @@ impl Client {
         share.min(remaining).max(RETRY_DELAY)
     }
 
-    fn build_request(&self, server: &Url, request: &Request) -> reqwest::RequestBuilder {
+    /// Sends a request to one server, as its local administrator if possible. `body_timeout` also
+    /// covers reading the response.
+    async fn execute(
+        &self,
+        server: &Url,
+        request: &Request,
+        body_timeout: Option<Duration>,
+    ) -> reqwest::Result<Response> {
+        let started = Instant::now();
+        let timeout = body_timeout.unwrap_or(self.timeout);
+        let send = |credential: Option<&Credential>| {
+            let mut builder = self.build_request(server, request, credential);
+            if let Some(timeout) = body_timeout {
+                builder = builder.timeout(timeout.saturating_sub(started.elapsed()));
+            }
+            builder.send()
+        };
+
+        // If the server hangs, the request itself reports that.
+        let credential = self.find_local_credential(server, timeout / 4).await;
+        let response = send(credential.as_ref()).await?;
+        let Some(local_admin) = &self.local_admin else { return Ok(response) };
+        if response.status() != StatusCode::UNAUTHORIZED {
+            return Ok(response);
+        }
+
+        // The server may have started since the lookup. The rejected request had no effect.
+        local_admin.forget(server);
+        let current = self.find_local_credential(server, timeout / 2).await;
+        if current == credential {
+            return Ok(response);
+        }
+        send(current.as_ref()).await
+    }
+
+    fn build_request(
+        &self,
+        server: &Url,
+        request: &Request,
+        credential: Option<&Credential>,
+    ) -> reqwest::RequestBuilder {
+        let server = credential.map_or(server, |credential| &credential.server);
         let mut builder = self.http.request(request.method.clone(), request.url(server));
+        if let Some(credential) = credential {
+            builder = builder.header(AUTHORIZATION, credential.token.header());
+        }
         for (name, value) in &request.headers {
             // Passed as bytes because a reason may contain non-ASCII text.
             builder = builder.header(*name, value.as_bytes());
         }
-        // A loopback administrator has no name, so the history records the login name.
+        // The local administrator has no name, so the history records the login name.
         let login = ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok());
         if let Some(login) =
             login.filter(|it| request.is_write() && it.bytes().all(|byte| byte.is_ascii_graphic()))
@@ -339,8 +407,7 @@ impl Client {
         for server in self.server_order() {
             self.preferred.store((server + 1) % self.servers.len(), Ordering::Relaxed);
             let url = &self.servers[server];
-            let result =
-                tokio::time::timeout(self.timeout, self.build_request(url, request).send()).await;
+            let result = tokio::time::timeout(self.timeout, self.execute(url, request, None)).await;
             let mut is_answered = matches!(result, Ok(Ok(_)));
             let reason = match result {
                 Ok(Ok(response)) => {
@@ -377,7 +444,7 @@ impl Client {
         }
 
         let started = Instant::now();
-        let result = self.build_request(server, request).timeout(timeout).send().await;
+        let result = self.execute(server, request, Some(timeout)).await;
         if self.is_verbose {
             let status = result.as_ref().map_or_else(call::reason, |it| it.status().to_string());
             let (method, url) = (&request.method, request.url(server));

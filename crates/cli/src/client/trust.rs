@@ -100,7 +100,7 @@ impl Token {
     }
 }
 
-fn is_loopback(server: &Url) -> bool {
+pub(super) fn is_loopback(server: &Url) -> bool {
     let host = server.host_str().unwrap_or_default();
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     host == "localhost" || bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())

@@ -16,6 +16,7 @@ mod drain;
 mod explain;
 mod force_new;
 mod get;
+mod gui;
 mod history;
 mod import;
 mod inspect;
@@ -57,6 +58,7 @@ pub(crate) use drain::{drain as drain_zone, undrain as undrain_zone};
 pub(crate) use explain::explain;
 pub(crate) use force_new::force_new;
 pub(crate) use get::get;
+pub(crate) use gui::gui;
 pub(crate) use history::{diff, history};
 pub(crate) use import::import;
 pub(crate) use inspect::inspect;
@@ -74,10 +76,13 @@ pub(crate) use wait::wait;
 pub(crate) use watch::watch;
 pub(crate) use zone::{replace as replace_zone, revoke as revoke_zone, rotate_cas};
 
-/// A cluster client and the default mesh.
+/// A cluster client and its settings.
 struct Session {
     client: Client,
+    /// The default mesh.
     mesh: String,
+    /// The user token, if one is configured.
+    token: Option<Token>,
 }
 
 impl Session {
@@ -103,7 +108,10 @@ impl Session {
         let client = Client::new(target.servers, connection.api_timeout, &target.trust);
         let mut client = client.map_err(Failure::usage)?;
         client.is_verbose = connection.verbose;
-        Ok(Self { client, mesh: target.mesh })
+        if target.trust.token.is_none() {
+            client.use_local_admin();
+        }
+        Ok(Self { client, mesh: target.mesh, token: target.trust.token })
     }
 
     /// Returns the mesh of a `--mesh` flag, or else the default one.

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::bootstrap::{self, Progress, Rejection, Request};
 use crate::ports::Ports;
 use crate::relay::{AckTracker, Relay, Resources, Sockets};
+use crate::scrape::IssuedConfigs;
 use crate::settings::Settings;
 use crate::state::{Cache, StateDir};
 use crate::status::{Link, Status};
@@ -19,6 +20,7 @@ use crate::{AdminAddress, ControlPlane, ProxyArgs, ProxyDocument, Sidecar, expir
 pub(super) struct Agent {
     pub(super) admin: AdminAddress,
     pub(super) status: Status,
+    pub(super) scrapes: Arc<IssuedConfigs>,
     control_plane: ControlPlane,
     sockets: Sockets,
     state: Option<StateDir>,
@@ -53,6 +55,7 @@ impl Agent {
         Ok(Self {
             admin: settings.admin.map_or_else(|| AdminAddress::Socket(sockets.admin()), Into::into),
             status: Status::default(),
+            scrapes: Arc::default(),
             cache: Mutex::new(cache),
             bootstrap: OnceLock::new(),
             accepted: Mutex::new(accepted),
@@ -149,8 +152,8 @@ impl Agent {
         cached: Option<Resources>,
         leaving: &CancellationToken,
     ) -> std::convert::Infallible {
-        let Self { control_plane, status, accepted, sockets, admin, .. } = self;
-        Relay { control_plane, request, status, accepted, ports, admin, leaving }
+        let Self { control_plane, status, accepted, scrapes, sockets, admin, .. } = self;
+        Relay { control_plane, request, status, accepted, scrapes, ports, admin, leaving }
             .run(sockets, cached)
             .await
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use higuma_model::{ClusterId, Kind};
+use higuma_model::{ClusterId, Kind, attribute_to_zone};
 use tonic::Code;
 use tonic::codec::CompressionEncoding;
 use tonic::transport::Channel;
@@ -49,7 +49,10 @@ pub(super) async fn recover(
         let Some(kind) = kind.filter(|kind| direction.kinds().contains(kind)) else { continue };
         let mut owned = Vec::with_capacity(list.resources.len());
         for entry in &list.resources {
-            match wire::decode(&direction, kind, entry) {
+            let decoded = wire::decode(&direction, kind, entry).and_then(|resource| {
+                attribute_to_zone(resource, zone).map_err(|violation| violation.to_string())
+            });
+            match decoded {
                 Ok(resource) => owned.push(resource),
                 Err(reason) => {
                     tracing::warn!(%kind, name = entry.name, reason, "failed to recover resource");

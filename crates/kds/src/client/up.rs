@@ -21,6 +21,41 @@ use crate::{SendError, Sender, StreamState};
 /// Delay before retrying a failed read index request while the stream is held.
 const READ_INDEX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
+/// Delay before rejected resources are offered again, which doubles while any remain. The cause may be
+/// at the global, such as a mesh that the zone may not serve yet. Each attempt costs an inventory.
+const MIN_REJECTED_RETRY_DELAY: Duration = Duration::from_secs(2);
+const MAX_REJECTED_RETRY_DELAY: Duration = Duration::from_secs(300);
+
+/// The schedule for offering rejected resources again.
+#[derive(Default)]
+struct RejectedRetry {
+    next: Option<Instant>,
+    delay: Duration,
+}
+
+impl RejectedRetry {
+    /// Schedules an attempt if there are rejections, and resets the delay once there are none.
+    fn update(&mut self, sender: &mut Sender) {
+        let has_rejections = !sender.verdicts().is_empty() || sender.has_only_unlisted_rejections();
+        if has_rejections && self.next.is_none() {
+            self.delay = (self.delay * 2).clamp(MIN_REJECTED_RETRY_DELAY, MAX_REJECTED_RETRY_DELAY);
+            self.next = Some(Instant::now() + self.delay);
+        }
+        if sender.take_comparison().is_some() && !has_rejections {
+            *self = Self::default();
+        }
+    }
+
+    /// Resolves when an attempt is due.
+    async fn due(&mut self) {
+        match self.next {
+            Some(next) => tokio::time::sleep_until(next).await,
+            None => std::future::pending().await,
+        }
+        self.next = None;
+    }
+}
+
 /// Runs the stream, and publishes each version of the zone that the global has `acknowledged`.
 pub(super) async fn run(
     zone: &Arc<str>,
@@ -40,6 +75,7 @@ pub(super) async fn run(
     let mut sender = Sender::new(Direction::ToGlobal(zone.clone()), snapshot, cursor);
     let mut pacer = Pacer::new();
     let mut sent_at = Instant::now();
+    let mut rejected_retry = RejectedRetry::default();
     loop {
         if let StreamState::Fenced(reason) = sender.state() {
             return Err(Disconnect::Rejected(format!(
@@ -55,6 +91,8 @@ pub(super) async fn run(
                 Disconnect::Failed("connection to the global node closed".to_owned())
             })?;
         }
+        rejected_retry.update(&mut sender);
+
         let needs_read_index = sender.needs_read_index();
         tokio::select! {
             request = requests.message() => match request? {
@@ -77,6 +115,7 @@ pub(super) async fn run(
                 let snapshot = snapshots.borrow_and_update().clone();
                 sender.update(snapshot)?;
             }
+            () = rejected_retry.due() => sender.compare(),
             index = read_index(inbox), if needs_read_index => {
                 if let Some(version) = index {
                     sender.set_read_index(version);

@@ -1,4 +1,4 @@
-//! Tests of zone-owned policies, which sync to the global and from there to other zones.
+//! Tests of zone-owned policies and ingresses, which sync to the global and from there to other zones.
 
 use higuma_model::{ClusterVersion, Key, Labels, Resource, Spec, labels, zone_copy_key};
 use serde_json::json;
@@ -27,12 +27,12 @@ fn copy_key(zone: &str) -> Key {
     zone_copy_key(&key(Kind::MeshTimeout, "slow"), zone)
 }
 
-/// Returns the global's verdict on a policy that `zone` sends, encoded by the rules of `encoding`.
-fn receive(zone: &str, encoding: &Direction, policy: &Resource) -> ValidatedBatch {
+/// Returns the global's verdict on a resource that `zone` sends, encoded by the rules of `encoding`.
+fn receive(zone: &str, encoding: &Direction, resource: &Resource) -> ValidatedBatch {
     let (direction, mut staged) = (Direction::ToGlobal(zone.into()), StagedBatch::default());
-    let response = messages::response(&direction, Kind::MeshTimeout.name(), String::new());
+    let response = messages::response(&direction, resource.key.kind().name(), String::new());
     staged
-        .add(Response { resources: vec![encode(encoding, policy).unwrap()], ..response })
+        .add(Response { resources: vec![encode(encoding, resource).unwrap()], ..response })
         .unwrap();
     staged.validate(&direction, &global().latest(), PruneMode::Never)
 }
@@ -100,6 +100,83 @@ fn global_rejects_forged_policies() {
         assert_eq!(verdict.upserts, []);
         assert!(verdict.rejected[0].reason.contains(reason), "{:?}", verdict.rejected);
     }
+}
+
+fn ingress(zone: &str) -> Resource {
+    Resource {
+        key: key(Kind::ZoneIngress, "ingress-1"),
+        labels: Labels::new(),
+        spec: Spec::Json("{}".into()),
+        ..policy(zone, MESH)
+    }
+}
+
+fn with_labels(resource: Resource, count: usize, value_bytes: usize) -> Resource {
+    let labels = (0..count).map(|number| (format!("{number:x}"), "x".repeat(value_bytes)));
+    Resource { labels: labels.collect(), ..resource }
+}
+
+#[test]
+fn global_rejects_forged_ingresses() {
+    assert_eq!(receive("west", &up(), &ingress("west")).rejected, []);
+
+    for (encoding, ingress, reason) in [
+        (up(), with_labels(ingress("west"), 1, 1_900_000), "exceeds"),
+        (up(), with_labels(ingress("west"), 150_000, 0), "labels: at most"),
+        // The names that another zone's ingress has at the global, and in its own zone.
+        (Direction::ToGlobal("east".into()), ingress("east"), "is not a name of zone west"),
+        (to_west(), ingress("west"), "is not a name of zone west"),
+    ] {
+        let verdict = receive("west", &encoding, &ingress);
+        assert!(verdict.upserts.is_empty(), "accepted despite: {reason}");
+        assert!(verdict.rejected[0].reason.contains(reason), "{:?}", verdict.rejected);
+    }
+}
+
+#[tokio::test]
+async fn stored_resource_that_cannot_be_sent_blocks_nothing() {
+    let mut tasks = JoinSet::new();
+    let (global, mut events) = Store::new(global().latest());
+    let (west, _) = Store::new(zone().latest());
+    let oversized = with_labels(ingress("east"), 1, 1_900_000);
+    put(&global, Resource { audience: Audience::AllZones, ..oversized });
+    put(&global, from_east(SERVICE));
+
+    let node = Node::serve(&global, ANY_PORT).await;
+    start_client(&mut tasks, &west, &[&node], no_reports());
+    west.wait_until("the later policy", |state| state.get(&copy_key("east")).is_some()).await;
+
+    loop {
+        let event = tokio::time::timeout(TIMEOUT, events.recv()).await.unwrap().unwrap();
+        if let StreamEvent::Rejected(verdicts) = event.kind {
+            assert_eq!(verdicts[0].name, "ingress-1");
+            assert!(verdicts[0].reason.starts_with("owned by zone east"), "{verdicts:?}");
+            return;
+        }
+    }
+}
+
+#[tokio::test]
+async fn stores_resources_only_once_the_zone_may_serve_their_mesh() {
+    let mut tasks = JoinSet::new();
+    let (global, _) = Store::new(global().latest());
+    let (west, _) = Store::new(zone().latest());
+    let set_meshes = |spec: &str| {
+        let zone = higuma_model::testing::zone("west").resource(Owner::Global, 1);
+        put(&global, Resource { spec: Spec::Json(spec.into()), ..zone });
+    };
+    set_meshes(r#"{"meshes":["other"]}"#);
+    put(&west, ingress("west"));
+
+    // The ingress is the zone's last resource, and is in no mesh.
+    let node = Node::serve(&global, ANY_PORT).await;
+    start_client(&mut tasks, &west, &[&node], no_reports());
+    let ingress_key = zone_copy_key(&ingress("west").key, "west");
+    global.wait_until("the ingress", |state| state.get(&ingress_key).is_some()).await;
+    assert_eq!(global.state.borrow().of_kind(Kind::Dataplane).count(), 0);
+
+    set_meshes("{}");
+    global.wait_until("the proxy", |state| state.of_kind(Kind::Dataplane).count() == 1).await;
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use envoy_types::pb::envoy::service::discovery::v3::Resource as Entry;
-use higuma_model::{Key, Kind, Resource, Snapshot, digest, labels};
+use higuma_model::{Key, Kind, Resource, SendingZone, Snapshot, digest, labels};
 use prost::Message;
 
 use super::ReceiveError;
@@ -108,6 +108,9 @@ impl StagedBatch {
                 self.by_type.entry(kind.name().to_owned()).or_default();
             }
         }
+        let zone_spec = local.zone(direction.zone());
+        let sender = direction.sender().map(|name| SendingZone { name, spec: &zone_spec });
+
         for (type_url, (entries, names)) in self.by_type {
             let entries = entries.iter().map(|entry| Entry::decode(&entry[..]).unwrap_or_default());
             let kind = type_url.parse::<Kind>().ok().filter(|k| direction.kinds().contains(k));
@@ -119,7 +122,7 @@ impl StagedBatch {
             let mut listed = BTreeSet::new();
             for entry in entries {
                 listed.extend(split_entry_name(kind, &entry.name));
-                match validate_entry(direction, kind, &entry, local) {
+                match validate_entry(direction, sender, kind, &entry, local) {
                     Ok(resource) => {
                         listed.insert(resource.key.clone());
                         // A preview lists everything, and leaves this decision to the plan.
@@ -194,6 +197,7 @@ impl ValidatedBatch {
 
 fn validate_entry(
     direction: &Direction,
+    sender: Option<SendingZone<'_>>,
     kind: Kind,
     entry: &Entry,
     local: &Snapshot,
@@ -209,8 +213,8 @@ fn validate_entry(
             entry.name
         ));
     }
-    if let (Direction::ToGlobal(zone), true) = (direction, kind.info().has_envelope()) {
-        resource.check_zone_copy_name(zone).map_err(|violation| violation.to_string())?;
+    if let Some(zone) = sender {
+        resource = zone.admit(resource).map_err(|violation| violation.to_string())?;
     }
     match local.get(&resource.key) {
         Some(existing) if !direction.may_write(&existing.owner) => {

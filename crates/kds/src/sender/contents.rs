@@ -8,10 +8,14 @@ use higuma_model::{Changes, Key, Kind, Owner, Resource, Snapshot, digest};
 use prost::Message;
 
 use super::SendError;
+use crate::batch::{MAX_BATCH_BYTES, Verdict};
 use crate::wire::{self, Direction, entry_name};
 
 /// Per-entry overhead in the receiver's log: field tags, versions, timestamps and owner.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
+
+/// Maximum size of one resource. The rest of a batch is for the response's own fields.
+const MAX_ITEM_BYTES: usize = MAX_BATCH_BYTES - (4 << 10);
 
 /// Memory for the inventory of one stream, over all kinds: about 200,000 resources.
 const MAX_INVENTORY_BYTES: usize = 32 << 20;
@@ -29,6 +33,8 @@ pub(super) struct Contents {
     /// Encoded size of the entries.
     encoded: usize,
     pub(super) last_version: u64,
+    /// The resources that cannot be sent. They are reported like those that the receiver rejects.
+    pub(super) skipped: Vec<Verdict>,
 }
 
 /// Pending changes, grouped by the local version that wrote them. Batches are split at version
@@ -137,16 +143,13 @@ impl Contents {
     fn new(direction: &Direction, version: u64, item: &Item) -> Self {
         let mut single = Self { last_version: version, ..Self::default() };
         match item {
-            Item::Put(resource) => match wire::encode(direction, resource) {
+            Item::Put(resource) => match encode_within_limit(direction, resource) {
                 Ok(entry) => {
                     single.bytes = resource.size() + ENTRY_OVERHEAD_BYTES;
                     single.encoded = entry.encoded_len();
                     single.by_kind.entry(resource.key.kind()).or_default().0.push(entry);
                 }
-                // Skip only this resource. Admission should have rejected it.
-                Err(error) => {
-                    tracing::error!(key = %resource.key, %error, "failed to encode resource")
-                }
+                Err(reason) => single.skipped.push(skip(direction, resource, &reason)),
             },
             Item::Remove(kind, name) => {
                 single.bytes = name.len() + ENTRY_OVERHEAD_BYTES;
@@ -163,12 +166,36 @@ impl Contents {
             return false;
         }
         (self.bytes, self.encoded, self.last_version) = (bytes, encoded, other.last_version);
+        self.skipped.extend(other.skipped);
         for (kind, (upserts, removed)) in other.by_kind {
             let of_kind = self.by_kind.entry(kind).or_default();
             of_kind.0.extend(upserts);
             of_kind.1.extend(removed);
         }
         true
+    }
+}
+
+fn encode_within_limit(direction: &Direction, resource: &Resource) -> Result<Entry, String> {
+    let entry = wire::encode(direction, resource).map_err(|error| error.to_string())?;
+    let bytes = entry.encoded_len().max(resource.size() + ENTRY_OVERHEAD_BYTES);
+    if bytes > MAX_ITEM_BYTES {
+        return Err(format!("it takes {bytes} bytes; at most {MAX_ITEM_BYTES} can be sent"));
+    }
+    Ok(entry)
+}
+
+/// Reports a resource that cannot be sent. Admission rejects those, but an earlier version did not.
+fn skip(direction: &Direction, resource: &Resource, reason: &str) -> Verdict {
+    let Resource { key, owner, .. } = resource;
+    tracing::error!(%key, %owner, reason, "skipped a resource that cannot be sent");
+
+    Verdict {
+        r#type: key.kind().name().to_owned(),
+        mesh: key.mesh().to_owned(),
+        name: direction.wire_name(key, owner),
+        version: resource.version.to_string(),
+        reason: format!("owned by {owner}: {reason}"),
     }
 }
 

@@ -25,8 +25,17 @@ impl Rejections {
         self.verdicts.truncate(MAX_VERDICTS);
     }
 
+    /// Updates the rejections for a batch that is about to be sent.
+    pub(super) fn record_batch(&mut self, batch: &Contents) {
+        self.supersede(batch);
+        for skipped in &batch.skipped {
+            self.verdicts.retain(|known| !is_same_resource(known, skipped));
+            self.add(vec![skipped.clone()]);
+        }
+    }
+
     /// Drops rejections of resources that `batch` replaces or removes. Its NACK may add them again.
-    pub(super) fn supersede(&mut self, batch: &Contents) {
+    fn supersede(&mut self, batch: &Contents) {
         if self.verdicts.is_empty() {
             return;
         }
@@ -39,6 +48,10 @@ impl Rejections {
             });
         }
     }
+}
+
+fn is_same_resource(left: &Verdict, right: &Verdict) -> bool {
+    left.r#type == right.r#type && left.mesh == right.mesh && left.name == right.name
 }
 
 impl Sender {

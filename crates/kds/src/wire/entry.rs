@@ -7,10 +7,9 @@ use envoy_types::pb::envoy::service::discovery::v3 as discovery;
 use envoy_types::pb::google::protobuf::value::Kind as Field;
 use envoy_types::pb::google::protobuf::{self, Any, Struct};
 use higuma_model::resource::labels;
-use higuma_model::spec::{Dataplane, Mesh, ZONE_TAG, ZoneIngress};
-use higuma_model::{Author, Kind, Labels, Owner, Resource, Spec, SpecDecodeError, Timestamp};
+use higuma_model::spec::{Dataplane, Mesh, ZoneIngress};
+use higuma_model::{Audience, Author, Kind, Labels, Owner, Resource, SpecDecodeError, Timestamp};
 use prost::Message;
-use serde_json::Value;
 
 use super::rules::{Direction, checked_key, truncate};
 use crate::proto::kuma::mesh::v1alpha1::{KumaResource, kuma_resource::Meta};
@@ -86,7 +85,8 @@ fn entry(
 }
 
 /// Decodes an entry, or returns the rejection reason. `modified_at` is 0 until the resource is
-/// stored, and `version` is 0 if the entry has no numeric version, as in Kuma.
+/// stored, and `version` is 0 if the entry has no numeric version, as in Kuma. What a zone sends must
+/// still pass [`SendingZone::admit`](higuma_model::SendingZone::admit).
 pub(crate) fn decode(
     direction: &Direction,
     kind: Kind,
@@ -99,17 +99,10 @@ pub(crate) fn decode(
     let kuma = KumaResource::decode(&*any.value).map_err(|error| error.to_string())?;
     let meta = kuma.meta.ok_or("the entry has no name")?;
     let key = checked_key(kind, &meta.mesh, &meta.name).map_err(|error| error.to_string())?;
-    let mut labels = meta.labels;
+    let labels = meta.labels;
     let owner = owner(direction, kind, entry, &labels)?;
-    if let Direction::ToGlobal(zone) = direction {
-        labels.insert(labels::ZONE.to_owned(), zone.to_string());
-        labels.insert(labels::ORIGIN.to_owned(), "zone".to_owned());
-    }
     let bytes = kuma.spec.map(|spec| spec.value).unwrap_or_default();
-    let mut spec = spec::from_bytes(kind, &bytes).map_err(|error| error.to_string())?;
-    if let (Direction::ToGlobal(zone), Spec::Json(json)) = (direction, &spec) {
-        spec = enforce_zone(kind, json, zone)?;
-    }
+    let spec = spec::from_bytes(kind, &bytes).map_err(|error| error.to_string())?;
     let status = match (direction, kuma.status) {
         (Direction::ToGlobal(_), Some(status)) => {
             let text = String::from_utf8(status.value).map_err(|_| "status is not valid UTF-8")?;
@@ -118,8 +111,8 @@ pub(crate) fn decode(
         _ => None,
     };
     let time = |field| Timestamp(number(entry, field).unwrap_or_default());
-    let mut resource = Resource {
-        audience: direction.audience(kind, &owner),
+    let resource = Resource {
+        audience: Audience::None,
         version: entry.version.parse().unwrap_or_default(),
         modified_at: 0,
         created: time("created"),
@@ -131,9 +124,6 @@ pub(crate) fn decode(
         status,
     };
     check_typed(&resource).map_err(|error| error.reason)?;
-    if let (Direction::ToGlobal(zone), true) = (direction, resource.is_zone_policy()) {
-        resource.enforce_zone_policy(zone).map_err(|violation| violation.to_string())?;
-    }
     Ok(resource)
 }
 
@@ -169,37 +159,6 @@ fn owner(
         return Err(format!("resource is owned by the receiver, {owner}"));
     }
     Ok(owner)
-}
-
-/// Overwrites the zone fields and tags with the sending zone, as Kuma's global does.
-fn enforce_zone(kind: Kind, json: &str, zone: &str) -> Result<Spec, String> {
-    let mut fields: Value = serde_json::from_str(json).map_err(|error| error.to_string())?;
-    match kind {
-        Kind::ZoneIngress | Kind::ZoneEgress => {
-            fields["zone"] = zone.into();
-            set_zone_tags(fields.pointer_mut("/availableServices"), zone);
-        }
-        Kind::Dataplane => {
-            set_zone_tags(fields.pointer_mut("/networking/inbound"), zone);
-            set_zone_tag(fields.pointer_mut("/networking/gateway"), zone);
-        }
-        _ => {}
-    }
-    spec::canonical(kind, fields).map_err(|error| error.to_string())
-}
-
-fn set_zone_tags(list: Option<&mut Value>, zone: &str) {
-    for item in list.and_then(Value::as_array_mut).into_iter().flatten() {
-        set_zone_tag(Some(item), zone);
-    }
-}
-
-/// Overwrites the zone tag if it is present.
-fn set_zone_tag(tagged: Option<&mut Value>, zone: &str) {
-    let tag = tagged.and_then(|tagged| tagged.get_mut("tags")?.get_mut(ZONE_TAG));
-    if let Some(value) = tag {
-        *value = zone.into();
-    }
 }
 
 fn metadata(resource: &Resource) -> Metadata {

@@ -5,17 +5,14 @@ use std::sync::{Arc, LazyLock};
 
 use higuma_model::resource::labels;
 use higuma_model::{
-    Audience, Changes, ClusterVersion, Key, Kind, KindInfo, Labels, Owner, Resource, Scope,
-    Snapshot, SyncScope, hashed_name,
+    Changes, ClusterVersion, Key, Kind, KindInfo, Labels, Owner, Resource, Scope, Snapshot,
+    SyncScope, hashed_name,
 };
 
 use crate::restriction;
 
 /// Maximum name length. As in Kuma, this is the DNS name limit.
 pub const MAX_NAME_BYTES: usize = 253;
-
-/// Kuma label that excludes a resource from syncing when set to `disabled`.
-const KDS_SYNC: &str = "kuma.io/kds-sync";
 
 /// The direction of a stream, with the name of its zone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,7 +69,7 @@ impl Direction {
     /// Returns whether the receiver should get this resource. A disabled zone's resources are not
     /// sent to other zones, and zones exchange only the meshes that they may serve.
     pub fn sends(&self, resource: &Resource, state: &Snapshot) -> bool {
-        let synced = resource.labels.get(KDS_SYNC).is_none_or(|value| value != "disabled");
+        let synced = resource.labels.get(labels::KDS_SYNC).is_none_or(|value| value != "disabled");
         let audience = match self {
             Self::ToZone(zone) => resource.audience.includes(zone),
             Self::ToGlobal(_) => true,
@@ -133,19 +130,9 @@ impl Direction {
         state
     }
 
-    /// Returns the audience to which a received resource is forwarded.
-    pub(super) fn audience(&self, kind: Kind, owner: &Owner) -> Audience {
-        match self {
-            Self::ToGlobal(_) if kind.info().sync_scope == SyncScope::OtherZones => {
-                Audience::AllExcept(owner.clone())
-            }
-            Self::ToGlobal(_) | Self::ToZone(_) => Audience::None,
-        }
-    }
-
     /// Returns a resource's name at the receiver. It depends only on key and owner, so that upserts
     /// and removals use the same name.
-    pub(super) fn wire_name(&self, key: &Key, owner: &Owner) -> String {
+    pub(crate) fn wire_name(&self, key: &Key, owner: &Owner) -> String {
         let mut labels = Labels::new();
         match (self, owner) {
             (Self::ToZone(_), Owner::Zone(_)) => return key.name().to_owned(),

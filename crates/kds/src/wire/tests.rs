@@ -164,7 +164,8 @@ fn zone_cannot_impersonate_another_zone() {
     ] {
         let sent = resource(kind, "one", Owner::zone("liar"), json);
         let entry = encode(&Direction::ToGlobal("liar".into()), &sent).unwrap();
-        let received = decode(&to_global(), kind, &entry).unwrap();
+        let decoded = decode(&to_global(), kind, &entry).unwrap();
+        let received = higuma_model::attribute_to_zone(decoded, "east").unwrap();
         assert_eq!(received.spec, Spec::Json(expected.into()));
         assert_eq!(received.owner, Owner::zone("east"));
         assert_eq!(received.labels.get(labels::ZONE).map(String::as_str), Some("east"));

@@ -80,6 +80,24 @@ fn only_a_complete_list_from_the_same_cluster_deletes() {
 }
 
 #[test]
+fn object_in_another_namespace_does_not_keep_a_resource() {
+    let zone = placement(Role::Standalone("east".into()), "");
+    let cluster = |object| Cluster {
+        manifests: [(Kind::MeshTimeout, table(&[object]))].into(),
+        ..Cluster::default()
+    };
+    let mut desired = Desired::default();
+    desired.update(cluster(timeout("shop")), &snapshot([]), &zone);
+    let document = desired.entries.values().next().unwrap().document.as_ref().unwrap();
+    let state = snapshot([stored(document, zone.role.owner())]);
+
+    let mut same_name = timeout("mesh-system");
+    same_name["metadata"]["name"] = "a.shop".into();
+    desired.update(cluster(same_name), &state, &zone);
+    assert_eq!(desired.obsolete(&state, &zone, |_| true).len(), 1);
+}
+
+#[test]
 fn tenant_service_selects_only_its_namespace() {
     let zone = placement(Role::Standalone("east".into()), "");
     let import = |selector: Value| {

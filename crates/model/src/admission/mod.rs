@@ -8,6 +8,7 @@
 mod batch;
 mod ca;
 mod delete;
+mod from_zone;
 mod identity;
 mod policy;
 mod put;
@@ -29,6 +30,7 @@ pub use ca::{
     CaRequest, CaSource, ca_certificate_key, ca_private_key_key, ca_revocations_key, ca_secret,
     ca_spares_key, zone_ca_key, zone_ca_prefix,
 };
+pub use from_zone::{SendingZone, attribute_to_zone};
 pub(crate) use identity::provided_cas;
 pub use read_set::{Intent, read_set};
 pub use role::Role;

@@ -253,8 +253,12 @@ fn check_immutable_labels(
     let mut violations = Violations::default();
     // Only the Kubernetes format gives a namespaced policy a display name, and a zone recovers its
     // policies from the global without one.
-    let is_scoped = stored.is_some_and(|stored| stored.key.kind().info().has_envelope())
-        && [labels::NAMESPACE, labels::ZONE].iter().any(|label| computed.contains_key(*label));
+    let has_scope =
+        |all: &Labels| all.contains_key(labels::NAMESPACE) || all.contains_key(labels::ZONE);
+    let is_scoped = stored.is_some_and(|stored| {
+        stored.key.kind().info().has_envelope()
+            && (has_scope(computed) || has_scope(&stored.labels))
+    });
     let is_exempt = |label: &&str| is_scoped && *label == labels::DISPLAY_NAME;
     for label in IMMUTABLE_LABELS.into_iter().filter(|label| !is_exempt(label)) {
         let before = stored.map(|stored| stored.labels.get(label));

@@ -154,6 +154,16 @@ impl Role {
             }
             _ => {}
         }
+        if user_labels.get(labels::KDS_SYNC).is_some_and(|value| value == "disabled") {
+            if key.kind().is_proxy() {
+                let reason =
+                    "must not be disabled: a proxy cannot hide from the global control plane";
+                violations.add(field(labels::KDS_SYNC), reason);
+            } else if *self == Self::Global {
+                let reason = "must not be disabled here: the resource would take effect in no zone";
+                violations.add(field(labels::KDS_SYNC), reason);
+            }
+        }
         let mesh = user_labels.get(labels::MESH);
         if let Some(own) = key.owning_mesh().filter(|own| mesh.is_some_and(|mesh| mesh != own)) {
             violations.add(field(labels::MESH), format!("must match the resource's mesh ({own})"));

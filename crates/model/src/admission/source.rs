@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use super::{Admission, AdmittedChange, Rejection, Role};
 use crate::violation::{Violations, path};
-use crate::{Author, Check, Document, Key, Kind, Labels, Resource, Snapshot, labels, validate};
+use crate::{
+    Author, Check, Document, Key, Kind, Labels, Resource, SYSTEM_NAMESPACES, Snapshot, labels,
+    validate,
+};
 
 /// Followed by a cluster's UID, the name of the GlobalSecret with its service account public keys.
 pub const CLUSTER_KEYS_PREFIX: &str = "kubernetes-keys-";
@@ -35,7 +38,47 @@ fn takes_over(labels: &Labels) -> bool {
     labels.get(labels::TAKE_OVER).is_some_and(|value| value == "true")
 }
 
+/// Returns the namespace of the application whose Kubernetes object defines a resource.
+fn application_namespace(labels: &Labels) -> Option<&str> {
+    let source = labels.get(labels::SOURCE_NAMESPACE)?.as_str();
+    let is_scoped = labels.get(labels::NAMESPACE).is_some_and(|scope| scope == source);
+    (is_scoped && !SYSTEM_NAMESPACES.contains(&source)).then_some(source)
+}
+
+/// Checks that an object with the labels `wanted` may replace a stored resource of the same name.
+fn check_replacement(wanted: &Labels, stored: &Resource) -> Result<(), Rejection> {
+    let source = labels::SOURCE_NAMESPACE;
+    if stored.source_cluster().is_some() && stored.labels.get(source) == wanted.get(source) {
+        return Ok(());
+    }
+
+    match application_namespace(wanted) {
+        Some(namespace) if !stored.is_released_to(namespace) => {
+            let detail = format!(
+                "the name of {} belongs to a resource that namespace {namespace} may not replace; \
+                 rename the object",
+                stored.key
+            );
+            Err(Rejection::ReadOnly { detail })
+        }
+        // An application cannot block an administrator's object by taking its name first.
+        None if application_namespace(&stored.labels).is_some() => Ok(()),
+        // If both sources ask to take over, the one that was applied by hand last has it.
+        _ if takes_over(wanted) && !takes_over(&stored.labels) => Ok(()),
+        _ => Err(stored.source_conflict()),
+    }
+}
+
 impl Resource {
+    /// Returns whether an application in `namespace` could have defined this resource, and no object
+    /// does.
+    fn is_released_to(&self, namespace: &str) -> bool {
+        let label = |key| self.labels.get(key).map(String::as_str);
+        self.source_cluster().is_none()
+            && label(labels::NAMESPACE) == Some(namespace)
+            && label(labels::POLICY_ROLE) != Some("system")
+    }
+
     /// Returns the UID of the Kubernetes cluster that the resource comes from.
     pub fn source_cluster(&self) -> Option<&str> {
         self.labels.get(labels::SOURCE_CLUSTER).map(String::as_str)
@@ -88,14 +131,7 @@ impl Admission<'_> {
             self.role.check_writable(key.kind())?;
         }
         if let Some(stored) = self.snapshot.get(&key) {
-            let namespace = labels::SOURCE_NAMESPACE;
-            let is_same = stored.source_cluster().is_some()
-                && stored.labels.get(namespace) == document.labels.get(namespace);
-            // If both sources ask to take over, the one that was applied by hand last has it.
-            let may_take = takes_over(&document.labels) && !takes_over(&stored.labels);
-            if !is_same && !may_take {
-                return Err(stored.source_conflict());
-            }
+            check_replacement(&document.labels, stored)?;
         }
         let mut admitted = self.admit(document, None, pending)?;
         let check = self.unchanged_check(&key);

@@ -1,6 +1,7 @@
 mod ca;
 mod delete;
 mod policy;
+mod source;
 
 use serde_json::{Value, json};
 
@@ -431,13 +432,13 @@ fn ingress_size_excludes_available_services() {
     }
     let snapshot = testing::snapshot([stored.resource(Owner::zone("east"), 3)]);
     let with_labels = |count: usize| {
-        let labels = (0..count).map(|i| (format!("l-{i}"), "x".repeat(60)));
+        let labels = (0..count).map(|i| (format!("{long}/l-{i}"), "x".repeat(60)));
         let labeled = labels.fold(ingress(), |ingress, (key, value)| ingress.label(&key, &value));
         put(&snapshot, &east(), labeled.document())
     };
     let admitted = with_labels(0).unwrap();
     assert_eq!(admitted.transaction, None, "available services are preserved");
-    let violations = invalid(with_labels(5_000).unwrap_err());
+    let violations = invalid(with_labels(1_000).unwrap_err());
     assert!(violations[0].1.ends_with("at most 262144 are allowed"), "{violations:?}");
 }
 

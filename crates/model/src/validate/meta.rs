@@ -15,10 +15,17 @@ const MAX_MESH_NAME_BYTES: usize = 63;
 /// The Kubernetes limit for a label value and for the name part of a label key.
 const MAX_LABEL_BYTES: usize = 63;
 
+/// A label takes more space in KDS than in the store. With this many, the largest resource still fits
+/// in a batch.
+pub(crate) const MAX_LABELS: usize = 1024;
+
 pub(super) fn check(document: &Document, violations: &mut Violations) {
     check_name(document, violations);
     if document.kind.scope() == Scope::Mesh {
         check_mesh(&document.mesh, violations);
+    }
+    if document.labels.len() > MAX_LABELS {
+        violations.add("labels", format!("at most {MAX_LABELS} are allowed"));
     }
     for (key, value) in &document.labels {
         let field = path::key("labels", key);

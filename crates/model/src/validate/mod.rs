@@ -25,7 +25,7 @@ use crate::schema::{self, Source};
 use crate::spec::{Dataplane, Mesh, Zone, ZoneIngress};
 use crate::violation::{Violation, Violations, path};
 use crate::{Kind, SecretBytes, Spec};
-pub(crate) use meta::is_dns_label;
+pub(crate) use meta::{MAX_LABELS, is_dns_label};
 
 /// The canonical spec of a valid document.
 #[derive(Debug, Clone, PartialEq, Eq)]

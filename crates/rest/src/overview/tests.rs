@@ -73,6 +73,7 @@ async fn api(dir: &tempfile::TempDir, role: Role) -> Api {
         quota: higuma_model::DEFAULT_QUOTA_BYTES,
         loopback: Loopback::Denied,
         localhost_is_admin: true,
+        local_credential: None,
         roles: tokio::sync::watch::channel(Arc::default()).1,
         version: "0.0.0-test",
         mutant: None,

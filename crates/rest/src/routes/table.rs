@@ -2,6 +2,7 @@
 
 use higuma_api::cluster::{AddRequest, Cluster, EmptyRequest, PromoteRequest, TransferRequest};
 use higuma_api::insight::{AffectedProxy, Graph, MatchedPolicies, MeshInsight, ServiceInsight};
+use higuma_api::local_admin::CredentialLocation;
 use higuma_api::migration::{KumaApi, Migration, StopRequest};
 use higuma_api::plan::{Plan, TransactionRequest, TransactionResult};
 use higuma_api::progress::{Notices, Propagation};
@@ -13,8 +14,8 @@ use http::Method;
 use super::{Content, Route, openapi};
 use crate::permission::Rule::{self, Admin, AnyRead, History, Inspect, Public, Read, ReadKinds};
 use crate::{
-    admin, agent, backup, check, cluster, diagnose, expiry, guard, gui, history, insight, overview,
-    path, progress, rules, transaction, watch,
+    admin, agent, backup, check, cluster, diagnose, expiry, guard, gui, history, insight,
+    local_admin, overview, path, progress, rules, transaction, watch,
 };
 
 const TEXT: Content = Content::Other("text/plain");
@@ -55,6 +56,9 @@ fn server() -> Vec<Route> {
         get("/who-am-i", Public, "Get the authenticated user")
             .returns(Content::of::<User>())
             .to(guard::who_am_i),
+        get("/_local-admin", Public, "Locate the local administrator's credential, over loopback")
+            .returns(Content::of::<CredentialLocation>())
+            .to(local_admin::location),
         get("/openapi.json", Public, "Get this document").to(openapi::document),
         get("/gui", Public, "").to(gui::file),
         get("/gui/{file}", Public, "").to(gui::file),

@@ -23,7 +23,7 @@ fn caller_from_claims(claims: &UserClaims, credential: VerifiedCredential) -> Ca
     Caller::from_token(&claims.name, groups.chain([caller::AUTHENTICATED]), credential)
 }
 
-fn bearer_token(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
+pub(crate) fn bearer_token(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
     let mut values = headers.get_all(header::AUTHORIZATION).iter();
     let Some(value) = values.next() else { return Ok(None) };
     let text = value.to_str().unwrap_or_default().trim();
@@ -50,20 +50,13 @@ pub(crate) fn caller(
     headers: &HeaderMap,
     snapshot: &Snapshot,
     now: Timestamp,
-    localhost_is_admin: bool,
 ) -> Result<Option<Caller>, ApiError> {
     let Some(token) = bearer_token(headers)? else { return Ok(None) };
     match TokenKind::User.verify::<UserClaims>(token, snapshot, now) {
         Ok((claims, credential)) => Ok(Some(caller_from_claims(&claims, credential))),
-        Err(error) => {
-            let hint = match localhost_is_admin {
-                true => "; no token is needed on the control plane's own host",
-                false => "",
-            };
-            Err(ApiError::unauthenticated(format!(
-                "{error}. An administrator can issue a new token with `higuma generate \
-                 user-token`{hint}"
-            )))
-        }
+        Err(error) => Err(ApiError::unauthenticated(format!(
+            "{error}. An administrator can issue a new token with `higuma generate user-token`; \
+             root needs no token for that on the control plane's own host"
+        ))),
     }
 }

@@ -43,7 +43,7 @@ fn authenticate(values: &[&str]) -> Result<Option<Caller>, String> {
         request = request.header("authorization", HeaderValue::from_str(value).expect("text"));
     }
     let headers = request.body(()).expect("a request").into_parts().0.headers;
-    caller(&headers, &state(), NOW, true).map_err(|error| format!("{error:?}"))
+    caller(&headers, &state(), NOW).map_err(|error| format!("{error:?}"))
 }
 
 #[test]

@@ -49,6 +49,7 @@ async fn api(dir: &tempfile::TempDir) -> Api {
         quota: 4_000,
         loopback: Loopback::Denied,
         localhost_is_admin: true,
+        local_credential: None,
         roles: tokio::sync::watch::channel(Arc::default()).1,
         version: "0.0.0-test",
         mutant: None,

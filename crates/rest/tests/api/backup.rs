@@ -80,6 +80,7 @@ async fn rejects_invalid_backup_requests() {
         quota: QUOTA,
         loopback: Loopback::Denied,
         localhost_is_admin: true,
+        local_credential: None,
         roles: tokio::sync::watch::channel(Arc::default()).1,
         version: "0.0.0-test",
         mutant: None,

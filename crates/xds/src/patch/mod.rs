@@ -3,6 +3,7 @@
 //! A patch that fails costs only itself: one that does not fit a resource is skipped there, and one that
 //! Envoy rejects is skipped for that proxy.
 
+mod budget;
 mod edit;
 mod status;
 
@@ -14,6 +15,8 @@ use higuma_model::{Key, Kind};
 use higuma_policy::plan::{Operation, Patch, PatchChange, PatchTarget};
 use higuma_policy::{Tags, envoy_json};
 
+use budget::Budget;
+use edit::EditError;
 pub use status::PatchStatus;
 
 use crate::config::{Config, Encoded, References, ResourceType, digest};
@@ -80,45 +83,51 @@ impl PatchCache {
     }
 }
 
-/// Applies patches to one resource. Its version is derived from theirs, because the encoding of a patched
-/// resource is not deterministic.
+/// Applies patches to one resource.
 fn run<'a>(
     original: &Arc<Encoded>,
     patches: impl Iterator<Item = (&'a PatchId, &'a Patch)>,
 ) -> Outcome {
     let mut outcome =
         Outcome { resource: Some(original.clone()), applied: Vec::new(), failed: Vec::new() };
+    let mut budgets = HashMap::<&str, Budget>::new();
+
     for (id, patch) in patches {
         let Some(current) = &outcome.resource else { break };
-        let Any { type_url, value } = current.any();
-        let edited = envoy_json::decode(&type_url, &value).map_err(|error| error.to_string());
-        let edited = edited.and_then(|before| match edit::apply(patch, before.clone())? {
-            Some(after) if after == before => Ok(Some(current.clone())),
-            Some(after) => {
-                let value =
-                    envoy_json::encode(&type_url, &after).map_err(|error| error.to_string())?;
-                let version = chains::with_hash(
-                    current.version(),
-                    &digest(format!("{}{id}", current.version()).as_bytes()),
-                );
-                Ok(Some(Encoded::with_version(
-                    Any { type_url: type_url.clone(), value },
-                    version,
-                    current.refs().clone(),
-                )))
-            }
-            None => Ok(None),
-        });
-        match edited {
+        let budget = budgets.entry(&patch.policy.stored_name).or_default();
+        match run_one(current, id, patch, budget) {
             Ok(resource) if resource == outcome.resource => {}
             Ok(resource) => {
                 outcome.resource = resource;
                 outcome.applied.push(id.clone());
             }
-            Err(reason) => outcome.failed.push((id.clone(), reason)),
+            Err(error) => outcome.failed.push((id.clone(), format!("{:.500}", error.to_string()))),
         }
     }
     outcome
+}
+
+/// Returns the patched resource, or `None` to remove it. Its version is derived from the patch's,
+/// because the encoding of a patched resource is not deterministic.
+fn run_one(
+    current: &Arc<Encoded>,
+    id: &PatchId,
+    patch: &Patch,
+    budget: &mut Budget,
+) -> Result<Option<Arc<Encoded>>, EditError> {
+    budget.charge_patch()?;
+    let Any { type_url, value } = current.any();
+    let before = envoy_json::decode(&type_url, &value)?;
+
+    let Some(after) = edit::apply(patch, before.clone(), budget)? else { return Ok(None) };
+    if after == before {
+        return Ok(Some(current.clone()));
+    }
+
+    let value = envoy_json::encode(&type_url, &after)?;
+    let hash = digest(format!("{}{id}", current.version()).as_bytes());
+    let version = chains::with_hash(current.version(), &hash);
+    Ok(Some(Encoded::with_version(Any { type_url, value }, version, current.refs().clone())))
 }
 
 /// What the conditions of a patch are compared with.

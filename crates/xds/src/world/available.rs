@@ -1,12 +1,13 @@
 //! The available services that this zone publishes through its ingresses.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use higuma_model::spec::{AvailableService, SERVICE_TAG, Tags, ZONE_TAG};
 use higuma_model::{MAX_AVAILABLE_SERVICES_BYTES, fair_order};
 use higuma_policy::services::ServiceId;
 
+use super::affected::ServiceKey;
 use super::service::MAX_PORTS;
 use super::{Ingress, World};
 
@@ -133,15 +134,18 @@ fn truncate(world: &World, sets: &mut Sets, published: &PublishedCounts<'_>) -> 
     dropped.len()
 }
 
-/// Returns the mesh and name of each service available through an ingress.
-pub(super) fn ingress_services(ingress: &Ingress) -> BTreeSet<(Arc<str>, Arc<str>)> {
-    let sets = ingress.spec.available_services.iter();
-    let services = sets.filter_map(|set| {
+/// Returns the tag sets of an ingress, by the mesh and name of their service.
+pub(super) fn ingress_services(ingress: &Ingress) -> BTreeMap<ServiceKey, Vec<&AvailableService>> {
+    let mut services = BTreeMap::<ServiceKey, Vec<_>>::new();
+    for set in &ingress.spec.available_services {
         // Another zone must not be able to add endpoints to a MeshService of this one.
-        let tag = set.tags.get(SERVICE_TAG).filter(|tag| ServiceId::parse(tag).is_none())?;
-        Some((Arc::from(&*set.mesh), Arc::from(tag.as_str())))
-    });
-    services.collect()
+        let tag = set.tags.get(SERVICE_TAG).filter(|tag| ServiceId::parse(tag).is_none());
+        if let Some(service) = tag {
+            let key = (set.mesh.as_str().into(), service.as_str().into());
+            services.entry(key).or_default().push(set);
+        }
+    }
+    services
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, SERVICE_TAG, Tags};
+use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Tags};
 use higuma_model::spec::{Vip, ZONE_TAG, ZoneIngress, ZoneStatus};
 use higuma_model::vip::is_mesh_name;
 use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError};
@@ -263,11 +263,8 @@ impl World {
         if zone == self.zone {
             return;
         }
-        for (mesh, service) in ingress_services(ingress) {
-            let matches_service =
-                |tags: &Tags| tags.get(SERVICE_TAG).is_some_and(|name| **name == *service);
-            let sets = ingress.spec.available_services.iter();
-            let sets = sets.filter(|set| *set.mesh == *mesh && matches_service(&set.tags));
+        for ((mesh, service), sets) in ingress_services(ingress) {
+            let sets = sets.into_iter();
             let with_zone = |tags: &Tags| {
                 let mut tags = tags.clone();
                 tags.entry(ZONE_TAG.to_owned()).or_insert_with(|| zone.to_string());
@@ -301,7 +298,7 @@ impl World {
     }
 
     fn remove_remote_endpoints(&mut self, ingress: &Ingress, stale: &mut Stale) {
-        for (mesh, service) in ingress_services(ingress) {
+        for (mesh, service) in ingress_services(ingress).into_keys() {
             if let Some(world) = self.meshes.get_mut(&mesh) {
                 world.update_members(&service, |members| {
                     members.remotes.remove(&ingress.key);

@@ -41,6 +41,29 @@
   problem: Only a single wildcard domain is permitted
   changes: *patched
 
+- name: a patch that doubles its own depth is skipped
+  policies:
+  - type: MeshProxyPatch
+    spec:
+      targetRef: *web
+      default:
+        appendModifications:
+        - virtualHost:
+            operation: Patch
+            match: {name: admin}
+            jsonPatches:
+            - {op: add, path: /x, value: {}}
+            - {op: copy, from: /x, path: /x/x}
+            - {op: copy, from: /x, path: /x/x/x}
+            - {op: copy, from: /x, path: /x/x/x/x/x}
+            - {op: copy, from: /x, path: /x/x/x/x/x/x/x/x/x}
+            - {op: copy, from: /x, path: /x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x}
+            - {op: copy, from: /x, path: /x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x}
+            - {op: copy, from: /x, path: /x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x/x}
+        - virtualHost: *header
+  problem: nested more than 64 levels deep
+  changes: *patched
+
 - name: a patch is not blamed for another rejection
   policies:
   - type: MeshProxyPatch

@@ -81,12 +81,44 @@ async fn enforces_user_tokens_and_roles() -> Result<()> {
     lab.write("new", &user("root", &issue("root", "mesh-system:admin")).ok().await?.stdout)?;
     user("new", "token delete-key 1").ok().await?;
     let rejection = user("root", "get meshes").fails(1, "unknown signing key \"1\"").await?;
-    assert_omits(&rejection.stderr, "no token is needed");
+    assert_contains(&rejection.stderr, "root needs no token");
 
     lab.write("newest", &user("new", "token replace-keys").ok().await?.stdout)?;
     user("new", "get meshes").fails(1, "unknown signing key \"2\"").await?;
     user("newest", "token keys -o json").prints("\"total\": 1").await?;
     assert_contains(&lab.log("global")?, "issued a user token");
     assert_omits(&lab.log("global")?, &token);
+    lab.finish()
+}
+
+#[tokio::test]
+async fn local_administrator_needs_the_credential_file() -> Result<()> {
+    let defaults = Settings::new().without("--localhost-is-admin");
+    let topology = Topology::new().globals(1).zone("east", 1);
+    let lab = Lab::loopback(topology.configure("global,remote", defaults)).await?;
+
+    for node in ["global-1", "remote-east"] {
+        let rest = lab.rest(node)?;
+        assert_eq!(rest.get("/meshes").await?.status, 401, "loopback is not a credential");
+        lab.cli_at(node, "get meshes").ok().await?;
+
+        let file = format!("data/{node}/local-admin.json");
+        assert_eq!(mode(&lab, &file)?, 0o600);
+        let credential: Value = serde_json::from_str(&read(&lab, &file)?)?;
+        let token = credential["token"].as_str().context("no token")?;
+        lab.write("local.token", token)?;
+        let with_token = || lab.cli_at(node, "get meshes --token-file local.token");
+        with_token().ok().await?;
+
+        lab.restart(node).await?;
+        with_token().fails(1, "until that node restarts").await?;
+        lab.cli_at(node, "get meshes").ok().await?;
+        assert_omits(&lab.log(node)?, token);
+    }
+
+    // The effect of another user's permissions, which root cannot test directly.
+    std::fs::remove_file(lab.dir().join("data/global-1/local-admin.json"))?;
+    lab.cli("get meshes").fails(1, "run `higuma` as root").await?;
+    lab.cli("gui --print").fails(1, "run `higuma` as root").await?;
     lab.finish()
 }

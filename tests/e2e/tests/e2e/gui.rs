@@ -136,5 +136,10 @@ async fn requires_the_same_credentials_as_the_api() -> Result<()> {
     assert_contains(&browser.wait_for("default STRICT").await?, "ann");
     browser.click("//button[.='Sign out']").await?;
     browser.wait_for("User token").await?;
+
+    let link = lab.cli("gui --print").ok().await?.stdout;
+    browser.open(link.trim()).await?;
+    browser.wait_for("mesh-system:admin").await?;
+    assert_eq!(browser.evaluate("location.hash").await?, "", "the URL must not keep the token");
     lab.finish()
 }

@@ -1,6 +1,6 @@
 //! Traces and metrics, read back from the receivers that `scripts/setup-receivers` installs.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 
 use higuma_e2e::*;
@@ -82,6 +82,7 @@ async fn receivers_get_traces_and_metrics() -> Result<()> {
     let load = Load::start(&observed.lab, &[("web", "api")])?;
     check_traces(&observed).await?;
     check_metrics(&mut observed).await?;
+    check_agent_takes_no_targets(&observed.lab).await?;
     load.finish().await?;
     observed.lab.finish()
 }
@@ -174,5 +175,22 @@ async fn check_metrics(observed: &mut Observed) -> Result<()> {
         })
         .await?;
     }
+    Ok(())
+}
+
+/// The agent's connections bypass the mesh, so a local user must not choose their destination.
+async fn check_agent_takes_no_targets(lab: &Lab) -> Result<()> {
+    let dump = lab.local("api", port::ADMIN)?.get("/config_dump").await?.json()?;
+    let metadata = &dump["configs"][0]["bootstrap"]["node"]["metadata"];
+    let agent = metadata["higuma.metrics"].as_str().context("no metrics address")?;
+
+    let target = json!({"name": "x", "address": lab.address("global-1")?, "port": 1, "path": "/"});
+    let config = json!({"applications": [target]}).to_string();
+    let encoded: Vec<_> = config.bytes().map(|byte| format!("{byte:02x}")).collect();
+    let request = hyper::Request::get("/metrics").header("x-higuma-metrics", encoded.concat());
+
+    let mut connection = lab.local("api", agent.parse::<SocketAddr>()?.port())?.http().await?;
+    let response = connection.send(request.body(String::new())?).await?;
+    assert_eq!(response.status, 403, "{:.200}", response.body);
     Ok(())
 }

@@ -99,14 +99,11 @@ async fn roll_application(cluster: &Cluster) -> Result<()> {
 async fn lose_volume(cluster: &Cluster, namespace: &str) -> Result<()> {
     let pod = "higuma-control-plane-0";
     cluster.run(&format!("kubectl -n {namespace} delete pvc data-{pod} --wait=false; kubectl -n {namespace} delete pod {pod}")).await?;
-    let status = format!("kubectl -n {namespace} exec {pod} -- higuma cluster status");
+    let status_command = format!("kubectl -n {namespace} exec {pod} -- higuma cluster status");
     eventually("the node is replaced", || async {
-        let status = cluster.sh(&status).run().await?;
-        let members = cluster
-            .sh(&format!("kubectl -n {namespace} exec {pod} -- wget -qO- 127.0.0.1:5681/_cluster"))
-            .ok()
-            .await?;
-        let members = serde_json::from_str::<Value>(&members.stdout)?["members"].take();
+        let status = cluster.sh(&status_command).run().await?;
+        let members =
+            cluster.sh(&format!("{status_command} -o json")).json().await?["members"].take();
         let voters = members
             .as_array()
             .into_iter()
@@ -169,14 +166,22 @@ async fn failures_cost_no_request() -> Result<()> {
 }
 
 async fn restart_zone_without_api_server(cluster: &Cluster) -> Result<()> {
-    let zone = Network::from_pid(cluster.pid("^higuma remote run").await?)?
-        .endpoint(([127, 0, 0, 1], 5681));
     let old = cluster.pid("^higuma remote run").await?;
+    let zone = Network::from_pid(old)?.endpoint(([127, 0, 0, 1], 5681));
     cluster.on_node("touch /run/hold-kube-apiserver; pkill -KILL -x kube-apiserver").await?;
     command("kill").args(["-KILL", &old.to_string()]).ok().await?;
     eventually("the pods reconnect", || async {
-        ensure!(cluster.pid("^higuma remote run").await? != old);
-        let progress = zone.get("/_progress").await?.ok()?.json()?;
+        let new = cluster.pid("^higuma remote run").await?;
+        ensure!(new != old);
+
+        // `kubectl exec` needs the API server, so read the credential through the process.
+        let file = format!("/proc/{new}/root/var/lib/higuma/data/local-admin.json");
+        let credential: Value = serde_json::from_slice(&std::fs::read(file)?)?;
+        let bearer = format!("Bearer {}", credential["token"].as_str().unwrap_or_default());
+        let request = hyper::Request::get("/_progress").header("authorization", bearer);
+        let response = zone.http().await?.send(request.body(String::new())?).await?;
+
+        let progress = response.ok()?.json()?;
         ensure!(progress["zones"]["east"]["proxies"] == 3, "{progress}");
         Ok(())
     })
