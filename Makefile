@@ -108,7 +108,7 @@ clean: ## Remove build output and downloaded tools
 ##@ Slow tests (most need root)
 
 POSTGRES = $(shell apt-cache depends postgresql | sed -n 's/.*Depends: postgresql-\([0-9]*\)$$/postgres=postgresql-\1 psql=postgresql-client-\1/p')
-LONG := lint-workflows simulate e2e-long kubernetes recipes chaos-all mutants rolling-upgrade
+LONG := lint-workflows simulate hostile e2e-long kubernetes recipes chaos-all mutants rolling-upgrade
 
 test-long: ## Run the nightly suites (ONLY="chaos-all mutants" selects some)
 	$(if $(filter-out $(LONG),$(ONLY)),$(error unknown suite in ONLY; choose from: $(LONG)))
@@ -130,6 +130,9 @@ recipes: build ## Run the commands in docs/operations on systemd machines
 
 simulate: build ## Run the deterministic simulation (SEEDS=70 FROM=31; `make test` runs 1 to 30)
 	@$(STEP) $@ $(BIN)/simulate --seeds $(or $(SEEDS),70) --from $(or $(FROM),31)
+
+hostile: build ## Attack the quotas and capabilities with generated documents (MINUTES=60 SEED=1)
+	@HIGUMA_SEED=$(or $(SEED),1) $(STEP) $@ $(RUN_LONG) --filterset 'binary(hostile)' -- long::
 
 chaos-tools: build
 	@scripts/setup-chaos
@@ -169,7 +172,7 @@ PEERS_store := etcd=etcd-server
 PEERS_dns := unbound=unbound dnsperf=dnsperf
 PEERS_traffic := wrk=wrk
 
-bench-%: envoy ## Run a benchmark: store, xds, kds, lab, operations, dns, traffic, transparent, kubernetes or migration (RECORD=1 ARGS=--help)
+bench-%: envoy ## Run a benchmark: store, xds, kds, lab, operations, dns, traffic, transparent, kubernetes, isolation or migration (RECORD=1 ARGS=--help)
 	@scripts/setup-chaos
 	@$(if $(filter kubernetes,$*),scripts/cluster setup)
 	cargo build --release $(PRODUCT) --package higuma-bench --bin higuma-bench

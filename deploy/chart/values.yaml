@@ -21,6 +21,12 @@ controlPlane:
   clusterName: default
   defaults:
     skipMeshCreation: false
+  # Namespaces whose objects have an administrator's rights, besides that of the release.
+  systemNamespaces: []
+  # What an application's namespace may make its own proxies do. It can also have files and code.
+  namespaceCapabilities: [addresses, local-addresses]
+  # Limits, as in [namespace.services=500, namespace/shop.policies=2MiB].
+  quotas: []
   tls:
     # Further addresses and DNS names for the certificate. That of a load balancer is added automatically.
     extraNames: []

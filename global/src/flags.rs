@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use higuma_model::ClusterName;
+use higuma_model::{ClusterName, QuotaSetting, Quotas};
 use higuma_rest::{MemberFlag, TimerFlags, member_list, stateful_set};
 use higuma_serve::Transport;
 use higuma_serve::flags::{RestFlags, SecretsFlags, TlsFlags, byte_size, plaintext_ip};
@@ -135,6 +135,23 @@ pub struct RunArgs {
     #[arg(long, env = "HIGUMA_STATE_QUOTA", value_name = "SIZE", default_value = "512MiB", value_parser = byte_size,
         hide_short_help = true)]
     pub state_quota: u64,
+    /// Limits for meshes, zones, namespaces and users, comma-separated.
+    ///
+    /// For example, `namespace.services=500,zone/east.policies=32MiB`. `higuma inspect quotas` shows
+    /// the current limits and their use.
+    #[arg(
+        long,
+        env = "HIGUMA_QUOTA",
+        value_name = "SCOPE[/NAME].METRIC=LIMIT",
+        value_delimiter = ',',
+        hide_short_help = true
+    )]
+    pub quota: Vec<QuotaSetting>,
+    /// Run only the store and the REST API, and serve no zones.
+    ///
+    /// Use it to delete a resource that keeps the control plane from starting.
+    #[arg(long, env = "HIGUMA_SAFE_MODE", hide_short_help = true)]
+    pub safe_mode: bool,
     #[command(flatten)]
     pub secrets: SecretsFlags,
     #[command(flatten)]
@@ -167,6 +184,10 @@ Examples:
     --nodes 1=10.0.0.1,2=10.0.0.2,3=10.0.0.3";
 
 impl RunArgs {
+    pub(crate) fn quotas(&self) -> Arc<Quotas> {
+        Arc::new(Quotas::new(self.state_quota, self.quota.clone()))
+    }
+
     /// Returns the zone authenticator, or `None` if the cluster has no name.
     pub(crate) fn zone_authenticator(&self) -> Option<ZoneAuthenticator> {
         let cluster_name = self.cluster_name.clone()?;

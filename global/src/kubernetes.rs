@@ -30,7 +30,9 @@ pub(crate) async fn start(
         let replace = stateful_set::replace_members(api.store.clone(), tasks.token());
         tasks.spawn("members", futures::FutureExt::map(replace, Ok));
     }
-    let Some(placement) = flags.placement(Role::Global, &[]) else { return Ok(()) };
+    let Some(placement) = flags.placement(Role::Global, &[], api.quotas.clone()) else {
+        return Ok(());
+    };
     let (watcher, api, stop) = (Watcher::new(placement).await?, api.clone(), tasks.token());
     tasks.spawn("Kubernetes", watcher.clone().run(ready, tasks.token()));
     tasks.spawn("import", async move {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use higuma_model::{Loopback, Role};
+use higuma_model::{Loopback, Quotas, Role};
 use higuma_rest::expiry::{self, Credentials};
 use higuma_rest::{
     Api, BuiltinAuthority, LocalCredential, Slots, members_tls, roles, stateful_set,
@@ -95,7 +95,8 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         role: Role::Global,
         authority: Arc::new(BuiltinAuthority),
         progress: Arc::new(zone_registry.reports.clone()),
-        quota: args.state_quota,
+        quotas: zone_registry.quotas.clone(),
+        safe_mode: args.safe_mode,
         loopback: Loopback::Denied,
         localhost_is_admin: args.rest.localhost_is_admin,
         local_credential: Some(local_credential.clone()),
@@ -121,7 +122,14 @@ fn serve_zones(
     (listener, tls): (TcpListener, Option<Transport>),
     tasks: &mut Tasks,
 ) -> ZoneRegistry {
-    let (zone_registry, routes) = spawn_zone_tasks(store, args.state_quota, metrics, tasks);
+    if args.safe_mode {
+        tracing::warn!("running in safe mode: zones cannot connect");
+        let mut zone_registry = ZoneRegistry::new(store.clone());
+        zone_registry.quotas = args.quotas();
+        return zone_registry;
+    }
+
+    let (zone_registry, routes) = spawn_zone_tasks(store, args.quotas(), metrics, tasks);
     let renewal = kubernetes::renewal(store.clone(), args.ca_dir.clone(), tls.clone());
     let routes = routes.prepare().into_axum_router().merge(renewal).into();
     tasks.spawn("KDS", kds::serve(listener, routes, tls, args.zone_authenticator(), tasks.token()));
@@ -131,12 +139,12 @@ fn serve_zones(
 /// Starts the zone background tasks and returns the KDS routes.
 pub(crate) fn spawn_zone_tasks(
     store: &Store,
-    quota: u64,
+    quotas: Arc<Quotas>,
     metrics: &Metrics,
     tasks: &mut Tasks,
 ) -> (ZoneRegistry, Routes) {
     let mut zone_registry = ZoneRegistry::new(store.clone());
-    zone_registry.quota = quota;
+    zone_registry.quotas = quotas;
     let collector = ZonesCollector(zone_registry.clone());
     metrics.register(|registry| registry.register_collector(Box::new(collector)));
     let insights = zones::run_insights(zone_registry.clone(), tasks.token());

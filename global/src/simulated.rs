@@ -9,7 +9,6 @@ use crate::run::spawn_zone_tasks;
 
 /// Starts the zone background tasks and returns the KDS routes and the progress source.
 pub fn zones(store: &Store, tasks: &mut Tasks) -> (Routes, Box<dyn Progress>) {
-    let (registry, routes) =
-        spawn_zone_tasks(store, higuma_model::DEFAULT_QUOTA_BYTES, &Metrics::new(), tasks);
+    let (registry, routes) = spawn_zone_tasks(store, Default::default(), &Metrics::new(), tasks);
     (routes, Box::new(registry.reports))
 }

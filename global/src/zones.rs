@@ -23,22 +23,22 @@ mod streams;
 mod tests;
 mod verify;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use higuma_kds::batch::{Batch, MAX_VERDICTS};
 use higuma_kds::inbox::{
-    AdmissionError, Flow, GlobalNode, Inbox, InboxError, StreamEvent, ZoneEvent, ZoneReport, Zones,
+    AdmissionContext, AdmissionError, Flow, GlobalNode, Inbox, InboxError, StreamEvent, ZoneEvent,
+    ZoneReport, Zones,
 };
 use higuma_kds::{Hello, StreamState, ZoneQueries};
 use higuma_model::spec::Zone;
 use higuma_model::{
-    Admission, ApplyRejection, Check, ClusterId, DEFAULT_QUOTA_BYTES, Document, Key, Kind, Labels,
-    Loopback, MAX_ZONE_POLICY_BYTES, Operation, Owner, Precondition, Rejection, RequestId,
-    Resource, Role, Snapshot, SyncBatch, Timestamp, Transaction, WriteOptions, ZoneRevocations,
-    owned_by,
+    Admission, ApplyRejection, Audience, Check, ClusterId, Document, Key, Kind, Labels, Operation,
+    Owner, Precondition, QuotaScope, Quotas, Rejection, RequestId, Resource, Role, Snapshot,
+    SyncBatch, Timestamp, Transaction, WriteOptions, ZoneRevocations, change_cost,
 };
+use higuma_serve::Throttle;
 use higuma_store::{Consistency, Store, WriteError};
 use serde_json::{Map, Value};
 use tokio::sync::{Notify, watch};
@@ -56,14 +56,17 @@ pub(crate) use streams::{OpenStreams, supporting_zone_cas};
 /// Maximum attempts for a write that races with another node. A retry sees the other write.
 const MAX_ATTEMPTS: u32 = 3;
 
+/// How many times less it costs to store a zone's resource if no other zone has to process it.
+const UNSHARED_DISCOUNT: usize = 8;
+
 /// The state that a node keeps about zones, and its KDS callbacks.
 #[derive(Clone)]
 pub(crate) struct ZoneRegistry {
     pub(crate) store: Store,
     streams: Streams,
     pub(crate) reports: Reports,
-    /// `--state-quota`, in bytes.
-    pub(crate) quota: u64,
+    pub(crate) quotas: Arc<Quotas>,
+    throttle: Arc<Throttle>,
     quorum_lost: Arc<Notify>,
 }
 
@@ -71,7 +74,14 @@ impl ZoneRegistry {
     pub(crate) fn new(store: Store) -> Self {
         let streams = Streams::new(store.node());
         let reports = Reports::new(store.clone(), streams.clone());
-        Self { store, streams, reports, quota: DEFAULT_QUOTA_BYTES, quorum_lost: Arc::default() }
+        Self {
+            store,
+            streams,
+            reports,
+            quotas: Arc::default(),
+            throttle: Arc::default(),
+            quorum_lost: Arc::default(),
+        }
     }
 
     /// Closes the zones' streams because this node's state may be outdated. Admitting a zone again
@@ -80,21 +90,21 @@ impl ZoneRegistry {
         self.quorum_lost.notify_waiters();
     }
 
-    /// Rejects a batch that grows a zone's resources beyond half of the quota.
-    fn check_quota(&self, zone: &str, batch: &SyncBatch) -> Result<(), InboxError> {
-        let state = self.store.snapshot();
-        let share = self.quota / 2;
-        let growth = growth(&state, batch, |_| true);
-
-        // The size of the whole state is known, but the zone's must be added up.
-        let owned = || owned_by(&state, zone).map(|resource| resource.size() as u64).sum::<u64>();
-        if growth == 0 || state.bytes() + growth <= share || owned() + growth <= share {
-            return Ok(());
+    /// Delays a batch until its zone is within its rate of changes, and charges it. Meanwhile the zone
+    /// merges its further changes into one batch.
+    async fn throttle(&self, zone: &str, batch: &SyncBatch) {
+        let delay = self.throttle.delay(zone);
+        if !delay.is_zero() {
+            tracing::debug!(zone, ?delay, "delaying a zone that exceeds its rate of changes");
+            tokio::time::sleep(delay).await;
         }
-        Err(InboxError::Rejected(format!(
-            "zone {zone} would store more than {share} bytes at the global, half of its \
-             --state-quota: remove proxies or policies from the zone, or raise the quota"
-        )))
+
+        let cost = |resource: &Resource| match resource.audience {
+            Audience::None => resource.size() / UNSHARED_DISCOUNT,
+            _ => resource.size(),
+        };
+        let changes = change_cost(batch.upserts.iter().map(cost).sum());
+        self.throttle.charge(zone, changes, self.quotas.changes_per_minute(QuotaScope::Zone, zone));
     }
 
     /// Subscribes to the zone streams that are open on this node.
@@ -119,15 +129,7 @@ impl ZoneRegistry {
             spec,
         };
         let (id, now) = request_id(snapshot);
-        let admission = Admission {
-            snapshot,
-            role: &Role::Global,
-            id,
-            now,
-            strict: true,
-            disable_mtls: false,
-            loopback: Loopback::Denied,
-        };
+        let admission = Admission::new(snapshot, &Role::Global, id, now);
         let admitted = match admission.put(document, Some(Precondition::Absent)) {
             Ok(admitted) => admitted,
             Err(Rejection::Precondition { .. }) => return Err(CreateError::Conflict),
@@ -159,8 +161,7 @@ impl Inbox for ZoneRegistry {
     async fn apply(&self, batch: Batch) -> Result<(), InboxError> {
         let zone = batch.zone().clone();
         let (received, rejected) = batch.into_received();
-        self.check_quota(&zone, &received)?;
-        check_policy_quota(&self.store.snapshot(), &zone, &received)?;
+        self.throttle(&zone, &received).await;
         for verdict in rejected.iter().take(MAX_VERDICTS) {
             let (kind, name, reason) = (&verdict.r#type, &verdict.name, &verdict.reason);
             tracing::warn!(%zone, kind, name, reason, "rejected resource from zone");
@@ -262,6 +263,10 @@ impl Zones for ZoneRegistry {
         Err(denied(format!("the zone is disabled; apply Zone {zone} with `enabled: true`")))
     }
 
+    fn admission_context(&self) -> AdmissionContext {
+        AdmissionContext { quotas: self.quotas.clone(), now: now() }
+    }
+
     fn node(&self) -> GlobalNode {
         let members = u32::try_from(self.store.members().len()).unwrap_or(u32::MAX);
         GlobalNode { id: self.store.node(), cluster: Some(self.store.cluster_id()), members }
@@ -305,7 +310,7 @@ impl Zones for ZoneRegistry {
                 }
             }
         }
-        if self.streams.observe(event) {
+        if self.streams.observe(event, &self.store.snapshot()) {
             self.reports.retain_connected(&self.streams);
         }
     }
@@ -317,36 +322,6 @@ impl Zones for ZoneRegistry {
     fn queries(&self) -> ZoneQueries {
         self.reports.queries.clone()
     }
-}
-
-/// Returns the bytes that the resources selected by `counts` grow by, with a batch and the changes that its
-/// sender has staged.
-fn growth(state: &Snapshot, batch: &SyncBatch, counts: fn(&Resource) -> bool) -> u64 {
-    let mut values: BTreeMap<&Key, Option<&Resource>> =
-        state.staged_changes(batch.zone.as_deref()).collect();
-    values.extend(batch.removed.iter().map(|key| (key, None)));
-    values.extend(batch.upserts.iter().map(|resource| (&resource.key, Some(resource))));
-
-    let size = |resource: &Resource| if counts(resource) { resource.size() as u64 } else { 0 };
-    let mut added = 0;
-    let mut replaced = 0;
-    for (key, value) in values {
-        added += value.map_or(0, size);
-        replaced += state.get(key).map_or(0, |resource| size(resource));
-    }
-    added.saturating_sub(replaced)
-}
-
-/// Rejects a batch that takes a zone's policies beyond what its own admission allows. A copy is
-/// less than twice the size of the original.
-fn check_policy_quota(state: &Snapshot, zone: &str, batch: &SyncBatch) -> Result<(), InboxError> {
-    let growth = growth(state, batch, Resource::is_zone_policy) as usize;
-    if growth == 0 || state.zone_policy_bytes(zone) + growth <= 2 * MAX_ZONE_POLICY_BYTES {
-        return Ok(());
-    }
-    Err(InboxError::Rejected(format!(
-        "the policies of zone {zone} exceed {MAX_ZONE_POLICY_BYTES} bytes: delete some in the zone"
-    )))
 }
 
 /// Returns an error message if `store` may not act as the store of `zone`.

@@ -4,10 +4,11 @@ mod replicas;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use clap::Args;
-use higuma_model::{Loopback, Role};
+use higuma_model::{Loopback, QuotaSetting, Quotas, Role};
 use higuma_serve::flags::{RestFlags, SecretsFlags, TlsFlags, byte_size, plaintext_ip};
 use higuma_store::Timers;
 use higuma_tokens::OfflineKeys;
@@ -136,6 +137,23 @@ pub struct RunArgs {
     #[arg(long, env = "HIGUMA_STATE_QUOTA", value_name = "SIZE", default_value = "512MiB", value_parser = byte_size,
         hide_short_help = true)]
     pub state_quota: u64,
+    /// Limits for meshes, zones, namespaces and users, comma-separated.
+    ///
+    /// For example, `namespace.services=500,zone/east.policies=32MiB`. `higuma inspect quotas` shows
+    /// the current limits and their use.
+    #[arg(
+        long,
+        env = "HIGUMA_QUOTA",
+        value_name = "SCOPE[/NAME].METRIC=LIMIT",
+        value_delimiter = ',',
+        hide_short_help = true
+    )]
+    pub quota: Vec<QuotaSetting>,
+    /// Run only the store, the sync and the REST API, and serve no proxies.
+    ///
+    /// Use it to delete a resource that keeps the control plane from starting.
+    #[arg(long, env = "HIGUMA_SAFE_MODE", hide_short_help = true)]
+    pub safe_mode: bool,
     #[command(flatten)]
     pub secrets: SecretsFlags,
     #[command(flatten)]
@@ -178,6 +196,10 @@ Examples:
     --tls-ca ca.pem --tls-cert solo.pem --tls-key solo.key";
 
 impl RunArgs {
+    pub(crate) fn quotas(&self) -> Arc<Quotas> {
+        Arc::new(Quotas::new(self.state_quota, self.quota.clone()))
+    }
+
     /// Returns the Raft timers. A failover takes up to three times the maximum election timeout.
     pub(crate) fn timers(&self) -> anyhow::Result<Timers> {
         let (timers, max) = (self.timers.timers()?, PARTITIONED_AFTER / 3);

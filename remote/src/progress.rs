@@ -2,13 +2,14 @@
 
 mod delivery;
 mod rejected;
+pub(crate) mod skipped;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt as _};
-use higuma_api::progress::{self as api, Notice, ZoneProgress};
+use higuma_api::progress::{self as api, MeshVersions, Notice, ZoneProgress};
 use higuma_api::query::{Query, QueryError, Reply};
 use higuma_kds::ClientState;
 use higuma_kds::inbox::{CredentialNotice, Laggard, ZoneReport};
@@ -54,7 +55,8 @@ impl rest::Progress for LocalProgress {
         if *self.zone.name != *zone {
             return None;
         }
-        let Delivery { report, local_version, .. } = Delivery::from_zone(&self.zone);
+        let Delivery { report, connected, in_effect, .. } = Delivery::from_zone(&self.zone);
+        let local_version = connected.lowest();
         let replicas = report.replicas.iter().map(|replica| api::ReplicaProgress {
             id: replica.id,
             silent: replica.silent,
@@ -73,6 +75,7 @@ impl rest::Progress for LocalProgress {
             connected_version: report.connected_version,
             local_version: matches!(self.zone.role, Role::Zone(_))
                 .then_some(if report.pending.is_empty() { local_version } else { 0 }),
+            mesh_versions: in_effect,
             silent: report.silent,
             removed: report.removed,
             pending: Some(report.pending).filter(|pending| !pending.is_empty()),
@@ -81,6 +84,7 @@ impl rest::Progress for LocalProgress {
             proxies: report.proxies,
             behind: report.behind,
             laggards: laggards.collect(),
+            skipped: report.skipped.into_iter().map(skipped::to_api).collect(),
             age_ms: 0,
             updates: (0, 0),
             up_to_date: report.version == report.received,
@@ -164,13 +168,17 @@ impl LocalProgress {
 /// Merges the reports of all replicas, ignoring replicas without proxies.
 fn merge_reports(own: ZoneReport, others: impl Iterator<Item = ZoneReport>) -> ZoneReport {
     let mut merged = own;
+    let mut mesh_versions = MeshVersions(std::mem::take(&mut merged.mesh_versions));
     for other in others.filter(|other| other.proxies > 0) {
         let version = if merged.proxies == 0 { merged.received } else { merged.version };
         merged.version = version.min(other.version);
         merged.proxies += other.proxies;
         merged.behind += other.behind;
         merged.laggards.extend(other.laggards);
+        merged.skipped.extend(other.skipped);
+        mesh_versions.merge(&MeshVersions(other.mesh_versions));
     }
+    merged.mesh_versions = mesh_versions.0;
     merged.laggards.sort_by_key(|laggard| laggard.version);
     merged.laggards.truncate(MAX_LAGGARDS);
     merged
@@ -207,7 +215,17 @@ pub(crate) fn report(role: &Role, snapshot: &Snapshot, proxies: &Proxies) -> Zon
         0 => received,
         _ => policy_version(role, proxies.dispatched()).min(received),
     };
+    // Most proxies skip the same resources.
+    let mut seen = BTreeSet::new();
+    let skipped = proxies.faulty().flat_map(|(_, proxy)| proxy.skipped.iter());
+    let skipped = skipped.filter(|it| seen.insert([&it.r#type, &it.mesh, &it.name, &it.zone]));
+
+    let mesh_versions =
+        proxies.mesh_versions(|versions| policy_version(role, versions).min(received));
+
     ZoneReport {
+        mesh_versions: mesh_versions.0,
+        skipped: skipped::select(skipped.cloned()),
         zone: role.zone().map_or_else(String::new, |zone| zone.to_string()),
         cluster_id: upstream.map_or_else(String::new, |upstream| upstream.cluster.to_string()),
         received,
@@ -238,6 +256,7 @@ pub(crate) async fn publish_reports(
     let mut peers = zone.replicas.as_ref().map(Replicas::peers);
     let stop = &zone.stop;
     let mut notices = zone.expiries.notices();
+    let mut rejected = zone.rejected.subscribe();
     loop {
         acknowledged.mark_unchanged();
         snapshots.mark_unchanged();
@@ -259,6 +278,7 @@ pub(crate) async fn publish_reports(
             () = stop.cancelled() => return Ok(()),
             _ = acknowledged.changed() => {}
             _ = notices.changed() => {}
+            _ = rejected.changed() => {}
             () = peers_changed(&mut peers) => {}
             () = tokio::time::sleep(MEMBERS_POLL_INTERVAL), if zone.replicas.is_some() => {}
             changed = snapshots.changed() => if changed.is_err() {
@@ -297,7 +317,13 @@ mod tests {
         let (acks, at) = (Acks::new(), |version| Versions { owner: version, local: version });
         for (name, version, fault) in proxies {
             let faults = Some((*fault).to_owned()).filter(|fault| !fault.is_empty());
-            acks.record(&key(name), 1, Some(at(*version)), &faults.into_iter().collect());
+            acks.record(
+                &key(name),
+                1,
+                Some(at(*version)),
+                &faults.into_iter().collect(),
+                &Arc::default(),
+            );
         }
         let keys: Vec<Key> = proxies.iter().map(|(name, ..)| key(name)).collect();
         acks.dispatch(&keys, at(last));
@@ -328,7 +354,7 @@ mod tests {
         assert_eq!(listed.len(), MAX_LAGGARDS);
         assert_eq!(listed[1], ("z".to_owned(), "two".to_owned()), "distinct faults come first");
         let fresh = Acks::new();
-        fresh.record(&key("d"), 1, None, &Arc::default());
+        fresh.record(&key("d"), 1, None, &Arc::default(), &Arc::default());
         assert_eq!(report_for(&fresh).version, 0, "nothing acknowledged yet");
         assert_eq!(
             report_for(&acks(&[("a", 39, "")], 39)).version,

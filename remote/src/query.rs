@@ -199,6 +199,8 @@ async fn health(zone: &Zone) -> ZoneHealth {
     let sync_problem = async { zone.global.get()?.confirm_sync(zone).await.err() };
     let (probed, sync_problem) = tokio::join!(zone.store.probe_cluster(), Box::pin(sync_problem));
 
+    let sync_problem = zone.safe_mode.then(|| crate::start::SAFE_MODE.to_owned()).or(sync_problem);
+
     let ProbedCluster { cluster, write_error } = probed;
     let write_error = write_error.map(|error| error.to_string());
     let retained = retained(zone);

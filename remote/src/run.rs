@@ -9,8 +9,8 @@ use anyhow::Context as _;
 use higuma_dns::{HostResolver, Sockets};
 use higuma_kubernetes::Watcher;
 use higuma_migrate::Mirroring;
-use higuma_model::Role;
 use higuma_model::spec::CaParams;
+use higuma_model::{Role, Snapshot};
 use higuma_rest::expiry::{self, Credentials};
 use higuma_rest::{
     Api, Authority, AuthorityError, BuiltinAuthority, CaPair, LocalCredential, Roles, Slots,
@@ -46,7 +46,7 @@ use crate::replica::limits::Limits;
 use crate::replica::metrics::XdsMetrics;
 use crate::replica::peers::{PeerStatus, Replicas};
 use crate::replica::{ads, bootstrap, degraded, dns, hosts, pods, registrar, revoked};
-use crate::start::{self, NOT_SYNCED, StartLatch};
+use crate::start::{self, NOT_SYNCED, SAFE_MODE, StartLatch};
 use crate::view::{self, View, ViewPublisher};
 use crate::zone::{Zone, random};
 
@@ -111,10 +111,14 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         store.set_query_handler(status_handler);
         crate::query::serve_peers(&zone);
     }
-    hosts::wait_for_initial_lookups(&zone.views).await;
-    tasks.spawn("registrar", registrar::run(zone.clone()));
-    dns::serve(&zone, dns, &metrics, &mut tasks)?;
-    tasks.spawn("ADS", proxy_server(&zone, proxies, &transport).run(tasks.token()));
+    if args.safe_mode {
+        drop((proxies, dns));
+    } else {
+        hosts::wait_for_initial_lookups(&zone.views).await;
+        tasks.spawn("registrar", registrar::run(zone.clone()));
+        dns::serve(&zone, dns, &metrics, &mut tasks)?;
+        tasks.spawn("ADS", proxy_server(&zone, proxies, &transport).run(tasks.token()));
+    }
     let (sync_state_tx, sync_state) = watch::channel(None);
     let local_credential = LocalCredential::generate(&args.data_dir, args.rest_address())?;
     let access = ApiAccess { roles, credentials, local_credential: local_credential.clone() };
@@ -156,7 +160,9 @@ fn report_store_ready(zone: &Zone, ready: &watch::Sender<Readiness>) {
         }
         ready.done("store");
     });
-    if is_serving {
+    if zone.safe_mode {
+        tracing::warn!(zone = %zone.name, "{SAFE_MODE}");
+    } else if is_serving {
         let version = zone.store.snapshot().version();
         tracing::info!(zone = %zone.name, version, "serving proxies");
     } else {
@@ -185,7 +191,8 @@ fn api(
         role: zone.role.clone(),
         authority: authority(&zone.role),
         progress: Arc::new(LocalProgress { zone: zone.clone(), sync_state: sync_state.clone() }),
-        quota: args.state_quota,
+        quotas: zone.quotas.clone(),
+        safe_mode: zone.safe_mode,
         loopback: args.loopback(),
         localhost_is_admin: args.rest.localhost_is_admin,
         local_credential: Some(local_credential),
@@ -297,6 +304,7 @@ fn spawn_peer_tasks(
             instance: instance.to_string(),
             address: own_address.clone(),
             min_applied: proxies.min_applied(),
+            mesh_versions: proxies.mesh_versions(|versions| versions.local).0,
             report: Some(progress::report(&role, &view.snapshot, &proxies)),
             connected: proxies.connected.iter().copied().collect(),
             received_digest: Some(view.proxy_index.received_digest),
@@ -318,13 +326,20 @@ pub(crate) fn assemble(
     transport: Option<&Transport>,
     tasks: &mut Tasks,
 ) -> Arc<Zone> {
-    let first = View::new(&args.zone, args.loopback(), store.snapshot());
+    let quotas = args.quotas();
+    let mut snapshots = store.watch();
+    if args.safe_mode {
+        // The view stays empty, so nothing indexes or evaluates the stored resources.
+        snapshots = watch::channel(Arc::new(Snapshot::new(store.cluster_id()))).1;
+    }
+    let snapshot = snapshots.borrow().clone();
+    let first = View::new(&args.zone, args.loopback(), snapshot).with_quotas(quotas.clone());
     let (views_tx, views) = watch::channel(Arc::new(first));
     let (answers, hosts) = watch::channel(Arc::default());
     let (fanout, acks) = (Fanout::default(), Acks::new());
     acks.dispatch([], views.borrow().world.versions());
     let publisher = ViewPublisher { views: views_tx, fanout: fanout.clone(), acks: acks.clone() };
-    tasks.spawn("view", view::run(store.watch(), hosts, publisher, tasks.token()));
+    tasks.spawn("view", view::run(snapshots, hosts, publisher, tasks.token()));
     let resolver = HostResolver::System;
     let resolver_task =
         hosts::run(resolver, hosts::TTL_BOUNDS, views.clone(), answers, tasks.token());
@@ -342,12 +357,18 @@ pub(crate) fn assemble(
         loopback: args.loopback(),
         auth: args.dataplane_auth,
         offline_keys,
-        quota: args.state_quota,
+        safe_mode: args.safe_mode,
         start: StartLatch::new(&args.role(), &store.snapshot()),
         store: store.clone(),
         api: OnceLock::new(),
         global: OnceLock::new(),
-        mirroring: Mirroring::new(store.clone(), args.role(), args.loopback(), args.state_quota),
+        mirroring: Mirroring::new(
+            store.clone(),
+            args.role(),
+            args.loopback(),
+            quotas.unreserved_total(),
+        ),
+        quotas,
         views,
         connected: ConnectedProxies::new(http::max_authenticated_connections()),
         limits: Limits::new(http::max_authenticated_connections()),

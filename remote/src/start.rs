@@ -20,6 +20,8 @@ use crate::zone::{PARTITIONED, Zone};
 pub(crate) const NOT_SYNCED: &str = "this zone control plane is empty and waiting for its first \
     sync from the global; running proxies keep their configuration";
 
+pub(crate) const SAFE_MODE: &str = "the zone runs in safe mode, and serves no proxies";
+
 /// A latch that opens once the zone can serve.
 #[derive(Clone)]
 pub(crate) struct StartLatch(Arc<watch::Sender<bool>>);
@@ -67,8 +69,16 @@ pub(crate) async fn open_after_leader_sync(
 }
 
 /// REST paths that do not depend on mesh state.
-const ALWAYS_SERVED: [&str; 7] =
-    ["/gui", "/openapi.json", "/who-am-i", "/_local-admin", "/_kds", "/_cluster", "/_backup"];
+const ALWAYS_SERVED: [&str; 8] = [
+    "/gui",
+    "/openapi.json",
+    "/_resources",
+    "/who-am-i",
+    "/_local-admin",
+    "/_kds",
+    "/_cluster",
+    "/_backup",
+];
 
 /// Middleware that rejects REST requests before the first sync and while the replica is
 /// partitioned.

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use higuma_model::{Loopback, Snapshot};
+use higuma_model::{Loopback, Quotas, Snapshot};
 use higuma_xds::{Affected, Hosts, World};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -30,6 +30,11 @@ impl View {
             snapshot.iter().map(|resource| &resource.key),
         );
         Self { snapshot, world, proxy_index }
+    }
+
+    #[must_use]
+    pub(crate) fn with_quotas(self, quotas: Arc<Quotas>) -> Self {
+        Self { world: self.world.with_quotas(quotas), ..self }
     }
 
     /// Incrementally applies a newer snapshot and DNS answers. Returns the new view and what it

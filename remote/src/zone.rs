@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use higuma_migrate::Mirroring;
-use higuma_model::{Key, Loopback, Role, Snapshot, Timestamp};
+use higuma_model::{Key, Loopback, Quotas, Role, Snapshot, Timestamp};
 use higuma_rest::Api;
 use higuma_store::{Consistency, Store};
 use higuma_tokens::{OfflineKeys, TrustedKeys};
@@ -40,8 +40,9 @@ pub(crate) struct Zone {
     pub(crate) auth: DataplaneAuth,
     /// Public keys for tokens signed offline.
     pub(crate) offline_keys: OfflineKeys,
-    /// Maximum total size of all resources, in bytes.
-    pub(crate) quota: u64,
+    pub(crate) quotas: Arc<Quotas>,
+    /// Whether the zone indexes no resources and serves no proxies.
+    pub(crate) safe_mode: bool,
     /// Each client's share of streams, memory and the quota.
     pub(crate) limits: Limits,
     /// Expiry times of the proxies' credentials.

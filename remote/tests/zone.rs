@@ -195,6 +195,8 @@ impl Zone {
             trust_the_network: false,
             token_key: Vec::new(),
             state_quota: higuma_model::DEFAULT_QUOTA_BYTES,
+            quota: Vec::new(),
+            safe_mode: false,
             zone: "east".to_owned(),
             replicas: ReplicaFlags::default(),
             data_dir: self.dir.path().join("data"),

@@ -23,6 +23,7 @@ pub mod migration;
 pub mod plan;
 pub mod progress;
 pub mod query;
+pub mod quota;
 pub mod tokens;
 
 schemas! {

@@ -11,6 +11,7 @@
 //! zone's registrar allocates the addresses (`model::vip`).
 
 mod answer;
+mod filter;
 mod forward;
 mod hosts;
 mod limiter;
@@ -22,6 +23,7 @@ mod server;
 mod tcp;
 
 pub use answer::{Answer, Query, QueryType, answer};
+pub use filter::FilteringResolver;
 pub use forward::{Forwarder, ForwarderError, MAX_FORWARDS};
 pub use hosts::{HostAddresses, HostResolver, LookupError};
 pub use metrics::QueryCounts;

@@ -18,6 +18,7 @@ use std::io::{self, PipeWriter};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use higuma_model::Capabilities;
 use higuma_serve::Metrics;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -52,7 +53,10 @@ impl AccessLogs {
     ///
     /// # Errors
     /// Fails if the pipe cannot be created.
-    pub(crate) fn start(metrics: &Metrics) -> io::Result<(Self, PipeWriter)> {
+    pub(crate) fn start(
+        metrics: &Metrics,
+        capabilities: Capabilities,
+    ) -> io::Result<(Self, PipeWriter)> {
         let (reader, writer) = io::pipe()?;
         let reader = pipe::Receiver::from_owned_fd(reader.into())?;
         let losses = Arc::<Losses>::default();
@@ -61,7 +65,7 @@ impl AccessLogs {
             registry.register("higuma_dp_access_log_dropped_lines", help, losses.lines.clone());
         });
         let mut task = JoinSet::new();
-        task.spawn(forward(reader, losses));
+        task.spawn(forward(reader, losses, capabilities));
         Ok((Self(task), writer))
     }
 
@@ -130,9 +134,9 @@ impl Losses {
 }
 
 /// Forwards records until `pipe` is closed and all of them are sent.
-async fn forward(pipe: impl AsyncRead + Unpin, losses: Arc<Losses>) {
+async fn forward(pipe: impl AsyncRead + Unpin, losses: Arc<Losses>, capabilities: Capabilities) {
     let (mut reader, mut line) = (BufReader::new(pipe), Vec::new());
-    let mut collectors = Collectors::new(losses);
+    let mut collectors = Collectors::new(losses, capabilities);
     loop {
         let read = tokio::select! {
             biased;
@@ -186,6 +190,7 @@ struct Collectors {
     tasks: JoinSet<Infallible>,
     idle_timer: Interval,
     losses: Arc<Losses>,
+    capabilities: Capabilities,
 }
 
 struct Entry {
@@ -195,9 +200,9 @@ struct Entry {
 }
 
 impl Collectors {
-    fn new(losses: Arc<Losses>) -> Self {
+    fn new(losses: Arc<Losses>, capabilities: Capabilities) -> Self {
         let idle_timer = tokio::time::interval(IDLE_TIMEOUT / 5);
-        Self { by_address: HashMap::new(), tasks: JoinSet::new(), idle_timer, losses }
+        Self { by_address: HashMap::new(), tasks: JoinSet::new(), idle_timer, losses, capabilities }
     }
 
     fn dispatch(&mut self, line: &[u8]) {
@@ -211,7 +216,7 @@ impl Collectors {
         if self.by_address.len() == MAX_COLLECTORS {
             return self.losses.record(Loss::TooManyCollectors, Some(address), 1);
         }
-        let collector = Arc::new(Collector::new(address, self.losses.clone()));
+        let collector = Arc::new(Collector::new(address, self.losses.clone(), self.capabilities));
         collector.push(message.as_bytes());
         let task = self.tasks.spawn(collector.clone().run());
         let entry = Entry { collector, task, last_record: Instant::now() };

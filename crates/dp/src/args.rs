@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::ArgPredicate;
+use higuma_model::Capabilities;
 use higuma_model::spec::TransparentProxying;
 
 use crate::{ClientCertificate, ServiceArgs, VariableError, Variables};
@@ -135,6 +136,15 @@ pub struct ProxyArgs {
     /// else an owner-only Unix socket in --work-dir.
     #[arg(long, env = "HIGUMA_ADMIN", value_name = "ADDR:PORT", hide_short_help = true)]
     pub admin: Option<SocketAddr>,
+
+    /// What policies may do on this host, comma-separated, or `none`
+    ///
+    /// `files` lets logs write files and read Envoy's environment. `code` lets MeshProxyPatch and
+    /// ProxyTemplate change Envoy's configuration, which can run any code. `local-addresses` lets
+    /// external services, and names in any policy, lead to loopback and link-local addresses.
+    #[arg(long, env = "HIGUMA_CAPABILITIES", value_name = "LIST", default_value = "files,code",
+        value_parser = crate::host::parse_capabilities, hide_short_help = true)]
+    pub capabilities: Capabilities,
 
     /// Number of Envoy worker threads
     #[arg(long, env = "HIGUMA_CONCURRENCY", value_name = "N", default_value_t = 2,

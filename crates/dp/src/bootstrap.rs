@@ -8,7 +8,7 @@ mod select;
 
 use std::net::SocketAddr;
 
-use higuma_model::Kind;
+use higuma_model::{Capabilities, Kind};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -48,6 +48,12 @@ pub struct Request {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics: Option<SocketAddr>,
     pub version: Versions,
+    /// What policies may do on this host. The zone reads it from Envoy's node metadata.
+    #[serde(skip)]
+    pub capabilities: Capabilities,
+    /// The agent's name server for Envoy, unless the host allows local addresses.
+    #[serde(skip)]
+    pub resolver: Option<SocketAddr>,
 }
 
 /// The agent and Envoy versions.
@@ -88,6 +94,8 @@ impl Request {
             control_planes: control_plane.configured().to_vec(),
             bind_outbounds: false,
             metrics: None,
+            capabilities: Capabilities::ALL,
+            resolver: None,
             version: Versions {
                 higuma_dp: DpVersion { version: env!("CARGO_PKG_VERSION") },
                 envoy,

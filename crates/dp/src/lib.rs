@@ -23,6 +23,7 @@ mod document;
 pub mod envoy;
 mod expiry;
 mod health;
+mod host;
 mod kubelet;
 mod lifecycle;
 mod outbounds;

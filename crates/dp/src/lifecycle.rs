@@ -25,7 +25,7 @@ use crate::settings::Settings;
 use crate::{
     Admin, BoundOutbounds, Envoy, KubeletArgs, Launcher, ProxyArgs, ProxyDocument, health, scrape,
 };
-use crate::{redirect, replicas};
+use crate::{host, redirect, replicas};
 use agent::Agent;
 use leave::{LEAVE_TIMEOUT, LeaveRequest, MIRROR_GRACE, MIRROR_TIMEOUT};
 use metrics::ProxyMetrics;
@@ -131,6 +131,7 @@ pub async fn run_proxy(
     if let Some(port) = sidecar.dns_port {
         crate::dns::start(port, agent.names(), &metrics, (&mut tasks, &done))?;
     }
+    let resolver = host::start_resolver(args.capabilities, &mut tasks, done.clone()).await?;
     let status = (readiness_rx.clone(), &metrics);
     let probes = sidecar.kubelet.server(&document, &settings.control_plane, &agent.admin, status);
     if let Some(server) = probes.await? {
@@ -140,6 +141,7 @@ pub async fn run_proxy(
     let proxy = Proxy {
         instance: new_instance_id()?,
         metrics_addr,
+        resolver,
         metrics: ProxyMetrics::register(&metrics),
         stop: tasks.token(),
         document,
@@ -178,6 +180,8 @@ struct Proxy {
     /// Distinguishes this process from others with the same proxy name.
     instance: String,
     metrics_addr: Option<SocketAddr>,
+    /// The address of the name server for Envoy, if the agent runs one.
+    resolver: Option<SocketAddr>,
     args: ProxyArgs,
     settings: Settings,
     binary: Binary,
@@ -240,8 +244,8 @@ impl Proxy {
             // The proxy is not registered yet, so there is nothing to clean up.
             () = self.stop.cancelled() => return Ok(()),
         };
-        let (mut access_logs, pipe) =
-            AccessLogs::start(metrics).context("failed to create the access log pipe")?;
+        let (mut access_logs, pipe) = AccessLogs::start(metrics, self.args.capabilities)
+            .context("failed to create the access log pipe")?;
         let result = tokio::select! {
             result = self.supervise(&ports, &bootstrap, pipe) => result,
             never = self.agent.relay(request, &ports, cached, &self.stop) => match never {},
@@ -311,6 +315,8 @@ impl Proxy {
         );
         request.bind_outbounds = self.sidecar.outbounds.is_some();
         request.metrics = self.metrics_addr;
+        request.capabilities = self.args.capabilities;
+        request.resolver = self.resolver;
         request
     }
 

@@ -17,6 +17,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use higuma_model::Capabilities;
+use higuma_model::capability::CAPABILITIES_HEADER;
 use higuma_model::printable;
 use prost::{DecodeError, Message as _};
 use tokio::sync::mpsc;
@@ -26,6 +28,7 @@ use tonic::Code;
 
 use crate::bootstrap::{self, Request, SelectError};
 use crate::control_plane::{Body, Client, Connection};
+use crate::host::DEFAULT_CAPABILITIES;
 use crate::ports::Ports;
 use crate::scrape::IssuedConfigs;
 use crate::status::{Link, Status};
@@ -74,6 +77,8 @@ struct Session {
     cached: Mutex<Option<Resources>>,
     /// Whether the replica has responded on the current stream.
     responded: AtomicBool,
+    /// Whether the inbound listeners were removed since the zone last sent a configuration.
+    has_closed_inbounds: AtomicBool,
     /// Services that were logged as having no instances.
     missing: Mutex<BTreeSet<String>>,
 }
@@ -141,6 +146,12 @@ impl Relay<'_> {
     ) -> Preference {
         lock(self.accepted).start_stream();
         session.responded.store(false, Relaxed);
+        if self.status.is_revoked() && !session.has_closed_inbounds.load(Relaxed) {
+            let closed = timeout(REPLAY_TIMEOUT, self.close_inbounds(downstream)).await;
+            session.has_closed_inbounds.store(matches!(closed, Ok(Ok(()))), Relaxed);
+            return preference;
+        }
+
         let cached =
             lock(&session.cached).take_if(|_| *self.status.link.borrow() != Link::Starting);
         if let Some(cached) = cached.filter(|_| !self.status.is_rejected()) {
@@ -201,7 +212,8 @@ impl Relay<'_> {
         let (connection, requests) = (&*connection, &*requests);
         let (queries, answers) = queries::serve(self.admin, requests);
         let to_envoy = async {
-            let responses = responses.insert(open(connection, body).await?);
+            let responses =
+                responses.insert(open(connection, body, self.request.capabilities).await?);
             self.forward_responses(
                 (responses, requests),
                 (&envoy.responses, queries),
@@ -274,6 +286,7 @@ impl Relay<'_> {
                 None => self.send(to, message).await?,
             }
             if !session.responded.swap(true, Relaxed) {
+                session.has_closed_inbounds.store(false, Relaxed);
                 lock(&session.replaced).take();
                 lock(&session.cached).take();
                 tracing::info!(
@@ -335,6 +348,35 @@ impl Relay<'_> {
         }
     }
 
+    /// Removes Envoy's inbound listeners, which closes their connections after the drain time. A revoked
+    /// proxy receives no more permissions, so it would keep serving callers that are denied later.
+    async fn close_inbounds(&self, mut envoy: Downstream) -> Result<(), CloseReason> {
+        const NONCE: &str = "revoked";
+        loop {
+            let request = wire::Request::decode(self.receive(&mut envoy.requests).await?)?;
+            if request.type_url != accepted::LISTENER {
+                continue;
+            }
+            if request.nonce == NONCE {
+                return Ok(());
+            }
+
+            let names = request.initial_versions.into_keys();
+            let removed: Vec<_> = names.filter(|name| name.starts_with("inbound:")).collect();
+            if removed.is_empty() {
+                return Ok(());
+            }
+            tracing::warn!("the proxy's credential is revoked; closing its inbound listeners");
+            let response = wire::Response {
+                type_url: request.type_url,
+                nonce: NONCE.to_owned(),
+                removed,
+                resources: Vec::new(),
+            };
+            self.send(&envoy.responses, response.encode_to_vec().into()).await?;
+        }
+    }
+
     /// Serves the cached configuration until Envoy is ready.
     async fn replay(&self, mut envoy: Downstream, cached: &Resources) {
         tracing::warn!("the zone is unavailable; starting from the cached configuration");
@@ -360,7 +402,11 @@ impl Relay<'_> {
     }
 }
 
-async fn open(connection: &Connection, requests: Body) -> Result<Reader, CloseReason> {
+async fn open(
+    connection: &Connection,
+    requests: Body,
+    capabilities: Capabilities,
+) -> Result<Reader, CloseReason> {
     let response = connection.send(wire::PATH, wire::GRPC, requests).await;
     let response = response.map_err(|error| CloseReason::Failed(error.to_string()))?;
     if let Some(status) = tonic::Status::from_header_map(response.headers()) {
@@ -368,6 +414,12 @@ async fn open(connection: &Connection, requests: Body) -> Result<Reader, CloseRe
     }
     if !response.status().is_success() {
         return Err(CloseReason::Failed(format!("the ADS request returned {}", response.status())));
+    }
+
+    let refuses_any = capabilities.union(DEFAULT_CAPABILITIES) != capabilities;
+    if refuses_any && !response.headers().contains_key(CAPABILITIES_HEADER) {
+        let reason = "this control plane would ignore --capabilities; upgrade it first";
+        return Err(CloseReason::Failed(reason.to_owned()));
     }
     Ok(Reader::new(response.into_body()))
 }

@@ -15,6 +15,10 @@ use crate::expiry::{self, Expiry, Kind};
 
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The zone's reason for rejecting a revoked token or client certificate. Both share its status code with
+/// expired ones, which must not stop traffic.
+const TOKEN_REVOKED: &str = "the token is revoked";
+
 /// Keys in the response of `/ready`.
 const CONTROL_PLANE: &str = "control plane";
 const CREDENTIALS: &str = "credentials";
@@ -69,6 +73,11 @@ impl Status {
 
     pub(crate) fn is_rejected(&self) -> bool {
         matches!(*self.link.borrow(), Link::Rejected(_))
+    }
+
+    /// Returns whether the zone rejects the proxy because an administrator has revoked its credential.
+    pub(crate) fn is_revoked(&self) -> bool {
+        matches!(&*self.link.borrow(), Link::Rejected(reason) if reason.contains(TOKEN_REVOKED))
     }
 
     /// Returns the address of the replica that serves the ADS stream.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use higuma_model::{ClusterId, Key, Resource, Snapshot, SyncBatch};
+use higuma_model::{Author, ClusterId, Key, Kind, Owner, Resource, Snapshot, SyncBatch};
 
 use crate::proto::higuma;
 pub use crate::proto::higuma::Verdict;
@@ -96,6 +96,15 @@ impl Batch {
     /// Returns the zone that sends or receives the batch.
     pub fn zone(&self) -> &Arc<str> {
         self.direction.zone()
+    }
+}
+
+impl Verdict {
+    /// Returns whether the resource belongs to a zone, according to the `global` that sent it.
+    pub fn is_of_zone(&self, global: &Snapshot) -> bool {
+        let Ok(kind) = self.r#type.parse::<Kind>() else { return false };
+        let stored = global.get(&Key::new(kind, &self.mesh, &self.name));
+        kind.info().author == Author::Zone || stored.is_some_and(|it| it.owner != Owner::Global)
     }
 }
 

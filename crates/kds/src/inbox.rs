@@ -2,16 +2,20 @@
 
 use std::sync::Arc;
 
-use higuma_model::{ClusterId, Resource, Snapshot, ZoneRevocations};
+use higuma_model::{ClusterId, Quotas, Resource, Snapshot, Timestamp, ZoneRevocations};
 
 use tokio::sync::Notify;
 
 use crate::batch::{Batch, Verdict};
 use crate::hello::Hello;
 pub use crate::proto::higuma::kds::v1::{
-    CredentialNotice, KnownZone, KnownZones, Laggard, Replica, Verified, Verify, ZoneReport,
+    CredentialNotice, KnownZone, KnownZones, Laggard, Replica, Skipped, Verified, Verify,
+    ZoneReport,
 };
 use crate::{ComparisonResult, StreamState, ZoneQueries};
+
+/// Maximum number of skipped resources in a report.
+pub const MAX_SKIPPED: usize = 64;
 
 /// An error from writing a batch. It closes the stream, which reconnects with backoff and resumes
 /// from the persisted position.
@@ -50,6 +54,9 @@ pub trait ClientInbox: Inbox {
     /// batch of it is applied, so that the holder of a revoked certificate never sees that batch.
     async fn revoke(&self, revoked: ZoneRevocations) -> Result<(), InboxError>;
 
+    /// Records which of the zone's own resources the global currently rejects.
+    fn set_rejected_by_global(&self, _verdicts: &[Verdict]) {}
+
     /// Answers a query from [`ZoneQueries::send`]. Must complete within a few seconds.
     async fn answer(&self, _query: Vec<u8>) -> Vec<u8> {
         Vec::new()
@@ -74,6 +81,11 @@ pub trait Zones: Inbox {
     /// those from unknown zones must be ignored.
     fn report(&self, report: ZoneReport);
 
+    /// Returns what admission needs to know about this node, at this moment.
+    fn admission_context(&self) -> AdmissionContext {
+        AdmissionContext::default()
+    }
+
     /// Describes this node to a zone that probes it.
     fn node(&self) -> GlobalNode {
         GlobalNode::default()
@@ -89,6 +101,13 @@ pub trait Zones: Inbox {
     fn queries(&self) -> ZoneQueries {
         ZoneQueries::default()
     }
+}
+
+/// The limits and the time with which a global node admits the resources of zones.
+#[derive(Debug, Clone, Default)]
+pub struct AdmissionContext {
+    pub quotas: Arc<Quotas>,
+    pub now: Timestamp,
 }
 
 /// A node of the global control plane. The default stands for a node of an older release.

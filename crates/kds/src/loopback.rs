@@ -5,6 +5,7 @@ mod kinds;
 mod large_batches;
 mod malformed;
 mod policies;
+mod quotas;
 mod rejected;
 mod store;
 mod tls;

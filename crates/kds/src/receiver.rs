@@ -14,6 +14,7 @@ use higuma_model::{ClusterId, ClusterVersion, Kind, Snapshot};
 use prost::Message as _;
 
 use crate::batch::{Batch, Position, Verdict};
+use crate::inbox::AdmissionContext;
 use crate::messages::{self, FENCED, PARTIALLY_APPLIED, Request, Response};
 use crate::proto::higuma::Commit;
 use crate::proto::higuma::commit::{ResumeMode, Step as CommitStep};
@@ -47,6 +48,7 @@ pub struct Receiver {
     pending: Option<PendingBatch>,
     /// The restrictions that a preview has received.
     restrictions: Restrictions,
+    admission: AdmissionContext,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -112,7 +114,13 @@ impl Receiver {
             staged: StagedBatch::default(),
             pending: None,
             restrictions: Restrictions::default(),
+            admission: AdmissionContext::default(),
         }
+    }
+
+    /// Sets the limits and the time for the next batch, if the sender is a zone.
+    pub(crate) fn set_admission_context(&mut self, admission: AdmissionContext) {
+        self.admission = admission;
     }
 
     /// Creates a receiver that requests a full list regardless of the local position. Its batches
@@ -267,7 +275,7 @@ impl Receiver {
             ResumeMode::List => self.prune_mode,
             _ => PruneMode::Never,
         };
-        let mut validated = staged.validate(&self.direction, local, prune_mode);
+        let mut validated = staged.validate(&self.direction, local, prune_mode, &self.admission);
         if handshake.mode == ResumeMode::Inventory {
             let received = self.direction.received(local);
             if let Some(fence) = fence::mass_removal(&self.direction, &validated.removed, &received)

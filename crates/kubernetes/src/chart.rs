@@ -41,10 +41,19 @@ pub fn render(namespace: &str, overrides: &[Value]) -> Result<String, ChartError
     let argument = |args: &[gotmpl::Value]| args.first().map(to_json).unwrap_or_default();
     let template = Template::new("chart")
         .func("toJson", move |args| Ok(argument(args).to_string().into()))
+        .func("join", |args| Ok(join(args).into()))
         .func("list", |args| Ok(args.to_vec().into()))
         .func("lookup", |_| Ok(gotmpl::Value::Nil))
         .func("fail", move |args| Err(TemplateError::Exec(argument(args).to_string())));
     Ok(template.parse(&TEMPLATES.join("\n"))?.execute_to_string(&from_json(&data))?)
+}
+
+/// Helm's `join SEPARATOR LIST`, for a list of strings.
+fn join(args: &[gotmpl::Value]) -> String {
+    let [separator, list] = args else { return String::new() };
+    let list = to_json(list);
+    let items = Vec::from_iter(crate::api::items(&list).iter().filter_map(Value::as_str));
+    items.join(to_json(separator).as_str().unwrap_or_default())
 }
 
 /// Applies the keywords that the chart's schema uses, except for patterns.
@@ -67,6 +76,12 @@ fn check(value: &Value, schema: &Value, path: &str) -> Result<(), ChartError> {
     } else if schema["enum"].as_array().is_some_and(|all| !all.contains(value)) {
         return invalid(format!("must be one of {}", schema["enum"]));
     }
+    if let Some(item_schema) = schema.get("items") {
+        for (index, item) in crate::api::items(value).iter().enumerate() {
+            check(item, item_schema, &format!("{path}[{index}]"))?;
+        }
+    }
+
     let fields = value.as_object().filter(|_| schema["additionalProperties"] == false);
     fields.into_iter().flatten().try_for_each(|(name, value)| {
         check(value, &schema["properties"][name], format!("{path}.{name}").trim_start_matches('.'))

@@ -18,7 +18,7 @@ use crate::token::PodIdentity;
 /// The label of the pods that a zone watches, set to `sidecar`, `ingress` or `egress`.
 pub(crate) const PROXY_LABEL: &str = "higuma.io/proxy";
 /// The label that binds a stored proxy to one pod. A later pod may have the same name.
-pub const POD_UID_LABEL: &str = "higuma.io/pod-uid";
+pub const POD_UID_LABEL: &str = labels::POD_UID;
 pub(crate) const SERVICE_NAME_TAG: &str = "k8s.kuma.io/service-name";
 
 pub(crate) const GATEWAY: &str = "kuma.io/gateway";

@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use higuma_model::{
-    ClusterVersion, DEFAULT_MESH, Document, Key, Kind, Rejection, Resource, Snapshot,
+    ClusterVersion, DEFAULT_MESH, Document, Key, Kind, Principal, QuotaScope, Rejection, Resource,
+    Snapshot, change_cost,
 };
+use higuma_serve::Throttle;
 use kube::api::PostParams;
 use serde_json::json;
 use tokio::sync::watch;
@@ -22,6 +24,8 @@ use crate::watch::Watcher;
 
 /// Interval between attempts at a rejected write, whose cause may be any other resource.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Writes for one namespace in one pass over the objects, so that it cannot hold up the others.
+const MAX_WRITES_PER_PASS: usize = 16;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The store of a control plane.
@@ -33,14 +37,35 @@ pub trait Target: Send + Sync {
     fn put(
         &self,
         documents: Vec<Document>,
+        principal: Principal,
         disable_mtls: bool,
     ) -> BoxFuture<'_, Result<u64, WriteError>>;
 
     /// Deletes a resource, unless it has changed.
     fn delete<'a>(&'a self, resource: &'a Resource) -> BoxFuture<'a, Result<(), WriteError>>;
 
-    /// Returns the highest version that all proxies have applied, and what later ones wait for.
-    fn applied(&self) -> BoxFuture<'_, (u64, String)>;
+    fn applied(&self) -> BoxFuture<'_, Applied>;
+}
+
+/// What the proxies have applied.
+#[derive(Debug, Default)]
+pub struct Applied {
+    /// The highest version that all of them have.
+    pub version: u64,
+    /// The same for the proxies of each mesh.
+    pub by_mesh: BTreeMap<String, u64>,
+    /// What later versions wait for.
+    pub pending: String,
+    /// The resources of this control plane that are not in effect as written, with the reasons.
+    pub skipped: BTreeMap<Key, String>,
+}
+
+impl Applied {
+    /// Returns the highest version that all proxies have which the resource `key` can affect.
+    pub(crate) fn version_for(&self, key: Option<&Key>) -> u64 {
+        let in_mesh = key.and_then(|key| self.by_mesh.get(key.owning_mesh()?));
+        in_mesh.copied().unwrap_or(self.version)
+    }
 }
 
 /// The reason a write did not take effect.
@@ -69,6 +94,8 @@ pub struct Importer<'a> {
     attempts: BTreeMap<Source, Attempt>,
     failed_deletes: BTreeMap<Key, Instant>,
     outcomes: watch::Sender<Outcomes>,
+    /// The changes of each application's namespace, including rejected ones.
+    throttle: Throttle,
 }
 
 impl<'a> Importer<'a> {
@@ -76,7 +103,9 @@ impl<'a> Importer<'a> {
     pub async fn run(watcher: &'a Watcher, target: &'a dyn Target) -> Infallible {
         let (outcomes, receiver) = watch::channel(Outcomes::default());
         let (desired, attempts, failed_deletes) = Default::default();
-        let mut importer = Self { watcher, target, desired, attempts, failed_deletes, outcomes };
+        let throttle = Throttle::default();
+        let mut importer =
+            Self { watcher, target, desired, attempts, failed_deletes, outcomes, throttle };
         tokio::select! {
             never = importer.reconcile() => never,
             never = status::report(&watcher.client, target, receiver) => never,
@@ -113,6 +142,7 @@ impl<'a> Importer<'a> {
             gone.collect::<Vec<_>>().iter().map(|source| outcomes.remove(source)).count() > 0
         });
         let mut is_settled = true;
+        let mut writes = BTreeMap::<&str, usize>::new();
         // Meshes sort first.
         for (source, wanted) in entries {
             if self.desired.is_replaced(source) {
@@ -124,11 +154,29 @@ impl<'a> Importer<'a> {
                 is_settled &= last.is_some_and(|last| last.result.is_ok());
                 continue;
             }
+
+            let (_, (namespace, _), _) = source;
+            let is_tenant = !namespace.is_empty() && !self.watcher.placement.is_system(namespace);
+            let is_retry =
+                last.is_some_and(|last| last.result.is_err() && Arc::ptr_eq(&last.wanted, wanted));
+            let writes = writes.entry(namespace).or_default();
+            if is_tenant && !self.may_write(namespace, *writes, is_retry) {
+                is_settled = false;
+                continue;
+            }
+
             let result = match self.put(wanted, snapshot).await {
                 Ok(version) => Ok(version),
                 Err(WriteError::Rejected(rejection)) => Err(describe(rejection)),
                 Err(WriteError::Failed(reason)) => Err(reason),
             };
+            // A new leader finds most objects already stored.
+            let was_stored = result.as_ref().is_ok_and(|version| *version <= snapshot.version());
+            if is_tenant && !was_stored {
+                *writes += 1;
+                self.charge(namespace, wanted);
+            }
+
             if let Some(reason) =
                 result.as_ref().err().filter(|_| last.is_none_or(|it| it.result != result))
             {
@@ -136,7 +184,8 @@ impl<'a> Importer<'a> {
                 tracing::warn!(%kind, %namespace, %name, reason, "failed to import an object");
             }
             if let Some(manifest) = wanted.manifest.clone().filter(|_| source.0 != Kind::Secret) {
-                let outcome = Outcome { manifest, result: result.clone() };
+                let key = wanted.document.as_ref().ok().map(Document::key);
+                let outcome = Outcome { manifest, key, result: result.clone() };
                 self.outcomes.send_modify(|all| drop(all.insert(source.clone(), outcome)));
             }
             is_settled &= result.is_ok();
@@ -144,6 +193,22 @@ impl<'a> Importer<'a> {
             self.attempts.insert(source.clone(), attempt);
         }
         is_settled
+    }
+
+    /// Returns whether a namespace may make another attempt in this pass. Its rejected objects leave
+    /// half of its allowance to its new ones.
+    fn may_write(&self, namespace: &str, writes: usize, is_retry: bool) -> bool {
+        writes < MAX_WRITES_PER_PASS
+            && self.throttle.delay(namespace).is_zero()
+            && (!is_retry || self.throttle.has_spare_capacity(namespace))
+    }
+
+    fn charge(&self, namespace: &str, wanted: &Wanted) {
+        let json = wanted.document.iter().flat_map(|it| serde_json::to_vec(&it.spec));
+        let changes = change_cost(json.map(|json| json.len()).sum());
+        let quotas = &self.watcher.placement.quotas;
+        let limit = quotas.changes_per_minute(QuotaScope::Namespace, namespace);
+        self.throttle.charge(namespace, changes, limit);
     }
 
     async fn put(&self, wanted: &Wanted, snapshot: &Snapshot) -> Result<u64, WriteError> {
@@ -155,7 +220,8 @@ impl<'a> Importer<'a> {
             documents
                 .extend(all.filter(|it| it.kind == Kind::Secret && it.mesh == key.name()).cloned());
         }
-        self.target.put(documents, wanted.disables_mtls).await
+        let principal = self.watcher.placement.principal(&documents[0]);
+        self.target.put(documents, principal, wanted.disables_mtls).await
     }
 
     /// Returns whether no obsolete resource is left.

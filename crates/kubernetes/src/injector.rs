@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
-use higuma_model::{ClusterName, Kind, Role};
+use higuma_model::{ClusterName, DEFAULT_QUOTA_BYTES, Kind, Principal, QuotaSetting, Quotas, Role};
 use higuma_serve::axum::extract::{DefaultBodyLimit, State};
 use higuma_serve::axum::routing::{get, post};
 use higuma_serve::axum::{Json, Router};
@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 use crate::api::{self, Type, split, text};
 use crate::objects::{DISABLE_MTLS, Namespace, Retained as _};
-use crate::placement::{Placement, describe};
+use crate::placement::{NamespaceFlags, Placement, describe};
 use crate::{CONTROL_PLANE_SERVICE, crd, desired};
 use certificates::Issuer;
 use pod::{CONTAINER_PATCHES, Injection};
@@ -73,6 +73,16 @@ pub struct RunArgs {
     /// HTTPS port of the webhooks
     #[arg(long, env = "HIGUMA_WEBHOOK_PORT", value_name = "PORT", default_value_t = 5443)]
     port: u16,
+    /// The control plane's limits, comma-separated
+    #[arg(
+        long,
+        env = "HIGUMA_QUOTA",
+        value_name = "SCOPE[/NAME].METRIC=LIMIT",
+        value_delimiter = ','
+    )]
+    quota: Vec<QuotaSetting>,
+    #[command(flatten)]
+    namespaces: NamespaceFlags,
     #[command(flatten)]
     sidecar: pod::Settings,
 }
@@ -104,7 +114,11 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     });
     if tasks.unless_stopped(ca.changed()).await?.is_some() {
         let transport = Transport::load(&paths)?;
-        let placement = Placement::new(role, args.namespace, &args.global);
+        let placement = Placement {
+            namespaces: args.namespaces,
+            quotas: Arc::new(Quotas::new(DEFAULT_QUOTA_BYTES, args.quota)),
+            ..Placement::new(role, args.namespace, &args.global)
+        };
         let injector = Arc::new(Injector { client, placement, sidecar: args.sidecar, ca });
         let routes = Router::new()
             .route("/inject", post(inject))
@@ -263,7 +277,14 @@ pub(crate) fn check(
              {DISABLE_MTLS}: \"true\""
         )));
     }
-    Some(document.and_then(|document| placement.role.validate(&document).map_err(describe)))
+
+    // An object that predates a capability must stay deletable, which may need a change of its metadata.
+    let is_unchanged = !old.is_null() && old["spec"] == object["spec"];
+    Some(document.and_then(|document| {
+        let principal =
+            if is_unchanged { Principal::Administrator } else { placement.principal(&document) };
+        placement.role.validate(&document, principal, &placement.quotas).map_err(describe)
+    }))
 }
 
 /// Returns the wildcard address that covers all of a pod's address families.

@@ -30,8 +30,8 @@ pub use chart::{ChartError, render};
 pub use cluster::Cluster;
 pub use crd::crds;
 pub use dataplane::{POD_UID_LABEL, PodError, PodProxy};
-pub use import::{Importer, Target, WriteError};
-pub use placement::{KubernetesFlags, Placement};
+pub use import::{Applied, Importer, Target, WriteError};
+pub use placement::{KubernetesFlags, NamespaceFlags, Placement};
 pub use token::PodIdentity;
 pub use watch::Watcher;
 

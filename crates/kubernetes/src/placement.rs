@@ -1,7 +1,11 @@
 //! Which objects of a cluster belong to a control plane, and the resources that they define.
 
+use std::sync::Arc;
+
 use clap::Args;
-use higuma_model::{Document, Kind, Rejection, Role, SYSTEM_NAMESPACES, labels};
+use higuma_model::{
+    Capabilities, Document, Kind, Principal, Quotas, Rejection, Role, SYSTEM_NAMESPACES, labels,
+};
 use serde_json::Value;
 
 use crate::api::{GROUP, VERSION, text};
@@ -24,13 +28,37 @@ pub struct KubernetesFlags {
     #[arg(long, env = "HIGUMA_POD_INDEX", value_name = "N", hide_short_help = true)]
     #[arg(requires = "members", conflicts_with_all = ["node_id", "join"])]
     pub pod_index: Option<u16>,
+    #[command(flatten)]
+    pub namespaces: NamespaceFlags,
+}
+
+/// The rights of namespaces. The control plane and its injector must agree on them.
+#[derive(Debug, Clone, Default, Args)]
+pub struct NamespaceFlags {
+    /// Further namespaces whose objects have an administrator's rights, comma-separated
+    #[arg(long, env = "HIGUMA_SYSTEM_NAMESPACES", value_name = "NAME,…", value_delimiter = ',')]
+    #[arg(hide_short_help = true)]
+    pub system_namespaces: Vec<String>,
+    /// What an application's namespace may make its own proxies do, comma-separated, or `none`
+    #[arg(long, env = "HIGUMA_NAMESPACE_CAPABILITIES", value_name = "LIST")]
+    #[arg(default_value = "addresses,local-addresses", hide_short_help = true)]
+    pub namespace_capabilities: Capabilities,
 }
 
 impl KubernetesFlags {
     /// Returns `None` outside Kubernetes. `global` lists the KDS addresses of a zone's global.
-    pub fn placement(&self, role: Role, global: &[String]) -> Option<Placement> {
-        let placement = Placement::new(role, self.kubernetes_namespace.clone()?, global);
-        Some(Placement { creates_mesh: !self.skip_mesh_creation, ..placement })
+    pub fn placement(
+        &self,
+        role: Role,
+        global: &[String],
+        quotas: Arc<Quotas>,
+    ) -> Option<Placement> {
+        Some(Placement {
+            creates_mesh: !self.skip_mesh_creation,
+            namespaces: self.namespaces.clone(),
+            quotas,
+            ..Placement::new(role, self.kubernetes_namespace.clone()?, global)
+        })
     }
 }
 
@@ -41,8 +69,10 @@ pub struct Placement {
     /// The namespace that it runs in.
     pub(crate) namespace: String,
     /// For a zone, the namespace of its global control plane, if that runs in the same cluster.
-    global_namespace: Option<String>,
+    pub(crate) global_namespace: Option<String>,
     pub(crate) creates_mesh: bool,
+    pub(crate) namespaces: NamespaceFlags,
+    pub(crate) quotas: Arc<Quotas>,
 }
 
 impl Placement {
@@ -51,11 +81,24 @@ impl Placement {
             let labels: Vec<_> = address.split(['.', ':']).collect();
             labels.windows(2).find(|pair| pair[1] == "svc").map(|pair| pair[0].to_owned())
         });
-        Self { role, namespace, global_namespace, creates_mesh: false }
+        Self {
+            role,
+            namespace,
+            global_namespace,
+            creates_mesh: false,
+            namespaces: NamespaceFlags::default(),
+            quotas: Arc::default(),
+        }
     }
 
     pub(crate) fn is_system(&self, namespace: &str) -> bool {
-        namespace == self.namespace || SYSTEM_NAMESPACES.contains(&namespace)
+        let others = &self.namespaces.system_namespaces;
+        namespace == self.namespace || others.iter().any(|other| other == namespace)
+    }
+
+    /// Returns the author of a document from this cluster.
+    pub(crate) fn principal(&self, document: &Document) -> Principal {
+        Principal::of_imported(document, self.namespaces.namespace_capabilities)
     }
 
     /// Returns the resource that an object defines, or `None` if another control plane may own it.
@@ -64,19 +107,26 @@ impl Placement {
     /// Fails if the object cannot take effect where it is, or has invalid metadata.
     pub(crate) fn resource(&self, kind: Kind, object: &Value) -> Option<Result<Document, String>> {
         let (metadata, namespace) = (&object["metadata"], text(&object["metadata"]["namespace"]));
-        let is_system = namespace.is_empty() || self.is_system(namespace);
+        let is_global_namespace = self.global_namespace.as_deref() == Some(namespace);
+        let is_system = namespace.is_empty() || is_global_namespace || self.is_system(namespace);
+        // Resources take these names to mean the system namespace, so no application can use them.
+        let is_usual_name = SYSTEM_NAMESPACES.contains(&namespace);
+        let is_application = !is_system && !is_usual_name;
+
         let is_zonal = kind == Kind::MeshService
             || kind.info().is_target_ref_policy()
-                && (!is_system || metadata["labels"][labels::ORIGIN] == "zone");
-        let is_with_global = self.global_namespace.as_deref().is_some_and(|global| {
-            namespace == global || namespace.is_empty() || SYSTEM_NAMESPACES.contains(&namespace)
-        });
+                && (is_application || metadata["labels"][labels::ORIGIN] == "zone");
+        let is_with_global = self.global_namespace.is_some()
+            && (is_usual_name || is_system && namespace != self.namespace);
+
         let misplaced = match &self.role {
-            Role::Global if is_zonal || !is_system => return None,
+            Role::Global if is_zonal || is_application => return None,
             Role::Zone(_) if is_with_global && !is_zonal => return None,
-            Role::Zone(_) if self.global_namespace.as_deref() == Some(namespace) && !is_system => {
-                return None;
-            }
+            _ if is_usual_name && !is_system => Some(format!(
+                "namespace {namespace} is not a system namespace of this release: move the object \
+                 to {}, or add the namespace to the chart value controlPlane.systemNamespaces",
+                self.namespace
+            )),
             _ if !is_system && !is_zonal => {
                 Some(format!("a {kind} must be in the namespace {}", self.namespace))
             }
@@ -140,7 +190,9 @@ fn confine(selector: &mut Value, namespace: &str) -> Result<(), String> {
 
 /// Formats a rejection with the field paths of the Kubernetes format.
 pub(crate) fn describe(rejection: Rejection) -> String {
-    let Rejection::Invalid(violations) = rejection else { return rejection.to_string() };
+    let (Rejection::Invalid(violations) | Rejection::Forbidden(violations)) = rejection else {
+        return rejection.to_string();
+    };
     let lines = violations.iter().map(|violation| match &*violation.field {
         "" => violation.reason.clone(),
         field => format!("{}: {}", manifest::kubernetes_path(field), violation.reason),

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use higuma_model::{Backoff, Timestamp, rfc3339};
+use higuma_model::{Backoff, Key, Timestamp, rfc3339};
 use imbl::OrdMap;
 use kube::Client;
 use kube::api::{Patch, PatchParams};
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::api::{Type, items};
 use crate::desired::Source;
-use crate::import::Target;
+use crate::import::{Applied, Target};
 use crate::objects::Manifest;
 
 /// Range of the interval between checks while a change has not converged.
@@ -27,6 +27,8 @@ const MAX_MESSAGE_CHARS: usize = 4096;
 #[derive(Clone)]
 pub(crate) struct Outcome {
     pub(crate) manifest: Arc<Manifest>,
+    /// The key of its resource, unless the object is invalid.
+    pub(crate) key: Option<Key>,
     /// The version of the stored resource, or the reason it was rejected.
     pub(crate) result: Result<u64, String>,
 }
@@ -49,12 +51,18 @@ impl Outcome {
     }
 
     /// Returns the conditions, given the result of [`Target::applied`].
-    pub(crate) fn conditions(&self, (applied, pending): &(u64, String), now: &str) -> Value {
+    pub(crate) fn conditions(&self, applied: &Applied, now: &str) -> Value {
         let stored = (true, "Stored", "");
+        let skipped = self.key.as_ref().and_then(|key| applied.skipped.get(key));
         let [accepted, converged] = match &self.result {
             Err(reason) => [(false, "Rejected", &**reason), (false, "Rejected", "")],
-            Ok(version) if version <= applied => [stored, (true, "Applied", "")],
-            Ok(_) => [stored, (false, "Pending", &**pending)],
+            Ok(version) if *version > applied.version_for(self.key.as_ref()) => {
+                [stored, (false, "Pending", &*applied.pending)]
+            }
+            Ok(_) => match skipped {
+                Some(reason) => [stored, (false, "Skipped", &**reason)],
+                None => [stored, (true, "Applied", "")],
+            },
         };
         let conditions = [("Accepted", accepted), ("Converged", converged)];
         let conditions = conditions.map(|(name, (is_true, reason, message))| {

@@ -13,6 +13,8 @@ use crate::api::{items, text};
 
 /// The audience of the tokens that the injector projects. The API server does not accept them.
 pub(crate) const AUDIENCE: &str = "higuma";
+/// The field of a stored key set that has its cluster's issuer. Earlier releases did not store one.
+pub(crate) const ISSUER_FIELD: &str = "issuer";
 const CLAIM: &str = "kubernetes.io";
 /// A token is used a second after it is issued, possibly on a node whose clock is behind.
 const CLOCK_SKEW_SECONDS: i64 = 300;
@@ -55,6 +57,11 @@ impl PodIdentity {
             let keys: Value = keys.unwrap_or_default();
             for key in items(&keys["keys"]).iter().filter(|key| key["kid"] == header["kid"]) {
                 match verify_signature(key, signed.as_bytes(), signature) {
+                    // Clusters can share a signing key, for example if one is a clone of the other.
+                    Some(()) if keys.get(ISSUER_FIELD).is_some_and(|it| *it != claims["iss"]) => {
+                        result =
+                            Err(TokenError::Malformed("the token has another cluster's issuer"));
+                    }
                     Some(()) => return Some(Self::from_claims(cluster, &claims, now)),
                     None => result = Err(TokenError::Signature),
                 }

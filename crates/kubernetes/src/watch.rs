@@ -21,6 +21,7 @@ use crate::cluster::{Cluster, Table};
 use crate::dataplane::PROXY_LABEL;
 use crate::objects::Retained;
 use crate::placement::Placement;
+use crate::token::ISSUER_FIELD;
 use crate::{crd, manifest};
 
 /// Objects per page of a list. A page is in memory as JSON, at about 50 kB for each pod.
@@ -207,10 +208,20 @@ impl Watcher {
     }
 
     async fn fetch_keys(&self) -> anyhow::Result<(Arc<str>, Arc<str>)> {
-        let request = http::Request::get("/openid/v1/jwks").body(Vec::new())?;
-        let keys = self.client.request_text(request).await?;
-        anyhow::ensure!(keys.len() <= MAX_KEYS_BYTES, "the key set exceeds {MAX_KEYS_BYTES} bytes");
-        Ok((self.fetch_uid().await?, keys.into()))
+        let mut keys = self.fetch_json("/openid/v1/jwks").await?;
+        let discovery = self.fetch_json("/.well-known/openid-configuration").await?;
+        let issuer = discovery["issuer"].as_str().context("the API server names no issuer")?;
+
+        let fields = keys.as_object_mut().context("the key set is not an object")?;
+        fields.insert(ISSUER_FIELD.to_owned(), issuer.into());
+        Ok((self.fetch_uid().await?, keys.to_string().into()))
+    }
+
+    async fn fetch_json(&self, path: &str) -> anyhow::Result<serde_json::Value> {
+        let request = http::Request::get(path).body(Vec::new())?;
+        let text = self.client.request_text(request).await?;
+        anyhow::ensure!(text.len() <= MAX_KEYS_BYTES, "{path} exceeds {MAX_KEYS_BYTES} bytes");
+        serde_json::from_str(&text).with_context(|| format!("{path} is not JSON"))
     }
 
     async fn poll_keys(&self, readiness: watch::Sender<Readiness>) -> Infallible {

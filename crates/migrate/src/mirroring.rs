@@ -165,8 +165,7 @@ impl Mirroring {
         let (role, loopback, now) = (self.role.clone(), self.loopback, now());
         tokio::task::spawn_blocking(move || {
             let (snapshot, role, id) = (&*snapshot, &role, snapshot.request_id(now, 0));
-            let admission =
-                Admission { snapshot, role, id, now, strict: true, disable_mtls: false, loopback };
+            let admission = Admission { loopback, ..Admission::new(snapshot, role, id, now) };
             evaluate(&Sides::new(admission, &listing))
         })
         .await

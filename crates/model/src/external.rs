@@ -35,6 +35,39 @@ fn servers(resource: &Resource) -> Option<(ExternalServers, Option<String>)> {
     Some((service.servers(), service.tags.get(ZONE_TAG).cloned()))
 }
 
+/// Returns whether a Secret belongs to the control plane, or holds the private key of a provided CA.
+pub(crate) fn is_ca_key(state: &Snapshot, mesh: &str, name: &str) -> bool {
+    let key = Key::new(Kind::Secret, mesh, name);
+    if is_internal_secret(&key) {
+        return true;
+    }
+
+    let content = state.get(&key).and_then(|stored| stored.secret());
+    let content = content.map_or(&[][..], |secret| &secret.bytes);
+    provided_cas(state, mesh).iter().any(|(_, sources)| holds_ca_key(sources, name, content))
+}
+
+/// Returns whether the Secret `name` holds the key of the CA with this certificate and key. One PEM file
+/// often has both.
+pub fn holds_ca_key([certificate, key]: &[Source; 2], name: &str, content: &[u8]) -> bool {
+    let has_private_key = || String::from_utf8_lossy(content).contains("PRIVATE KEY");
+    key.secret() == Some(name) || certificate.secret() == Some(name) && has_private_key()
+}
+
+/// Returns the external services that name the key of a CA.
+pub(crate) fn ca_key_users(state: &Snapshot, mesh: &str) -> Vec<Key> {
+    let mut users = Vec::new();
+    for kind in [Kind::MeshExternalService, Kind::ExternalService] {
+        for service in state.in_mesh(kind, mesh) {
+            let Some((servers, _)) = servers(service) else { continue };
+            if servers.secrets().any(|name| is_ca_key(state, mesh, name)) {
+                users.push(service.key.clone());
+            }
+        }
+    }
+    users
+}
+
 /// Returns the zones that need each Secret of a mesh, by name. The key of a CA is never sent.
 pub(crate) fn secret_audiences(state: &Snapshot, mesh: &str) -> BTreeMap<String, Audience> {
     let spec = state.get(&Key::mesh_resource(mesh)).and_then(|it| it.decode::<Mesh>().ok());
@@ -51,9 +84,7 @@ pub(crate) fn secret_audiences(state: &Snapshot, mesh: &str) -> BTreeMap<String,
             }
         }
     }
-    for (_, [_, key]) in provided_cas(state, mesh) {
-        users.retain(|name, _| Source::secret(&key) != Some(name));
-    }
+    users.retain(|name, _| !is_ca_key(state, mesh, name));
     let audience = |zones: Option<_>| zones.map_or(Audience::AllZones, Audience::Only);
     users.into_iter().map(|(name, zones)| (name, audience(zones))).collect()
 }

@@ -20,3 +20,26 @@ impl prost::Name for Hostname {
         TYPE_URL.to_owned()
     }
 }
+
+const FILTERED_SUFFIX: &str = ".higuma";
+
+/// Returns the name under which Envoy resolves a `host` of a mesh that must not lead to a local address.
+/// The agent, which is Envoy's name server, omits such addresses.
+pub fn filtered_name(host: &str, mesh: &str) -> String {
+    format!("{host}.{:06x}{FILTERED_SUFFIX}", crate::fnv1a(mesh.bytes()) & 0xff_ffff)
+}
+
+/// The parts of a [`filtered_name`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FilteredName<'a> {
+    pub host: &'a str,
+    /// A hash of the mesh's name.
+    pub mesh: &'a str,
+}
+
+impl<'a> FilteredName<'a> {
+    pub fn parse(name: &'a str) -> Option<Self> {
+        let (host, mesh) = name.strip_suffix(FILTERED_SUFFIX)?.rsplit_once('.')?;
+        Some(Self { host, mesh })
+    }
+}

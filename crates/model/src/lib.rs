@@ -26,6 +26,7 @@ mod names;
 mod origin;
 mod policy_scope;
 mod printable;
+mod quota;
 mod reserved;
 pub mod resource;
 mod revocation;
@@ -43,10 +44,10 @@ mod warnings;
 pub use address::{Loopback, advertise_error, advertised_addresses};
 pub use admission::{
     Admission, AdmittedChange, CLUSTER_KEYS_PREFIX, CaRequest, CaSource, Intent,
-    MAX_AVAILABLE_SERVICES_BYTES, MAX_RESOURCE_BYTES, MIRROR_PREFIX, Precondition, Rejection, Role,
-    SendingZone, TransactionBuilder, attribute_to_zone, ca_certificate_key, ca_private_key_key,
-    ca_revocations_key, ca_secret, ca_spares_key, cluster_keys, is_internal_secret, owned_by,
-    read_set, zone_ca_key, zone_ca_prefix,
+    MAX_AVAILABLE_SERVICES_BYTES, MAX_RESOURCE_BYTES, MIRROR_PREFIX, Precondition, Principal,
+    Rejection, Role, SendingZone, TransactionBuilder, attribute_to_zone, ca_certificate_key,
+    ca_private_key_key, ca_revocations_key, ca_secret, ca_spares_key, cluster_keys,
+    is_internal_secret, owned_by, read_set, zone_ca_key, zone_ca_prefix,
 };
 pub use backoff::Backoff;
 pub use cluster_name::{ClusterName, InvalidClusterName, PROXY_URI_PREFIX};
@@ -56,17 +57,21 @@ pub use delta::Delta;
 pub use document::{
     DEFAULT_MESH, Document, ExpectedKey, parse_rfc3339, render, render_secret, rfc3339,
 };
-pub use external::{SECRET_INPUTS, secret_updates};
+pub use external::{SECRET_INPUTS, holds_ca_key, secret_updates};
 pub use fair::fair_order;
 use higuma_policy::violation;
-pub use higuma_policy::{SYSTEM_NAMESPACES, duration};
+pub use higuma_policy::{Capabilities, Capability, SYSTEM_NAMESPACES, capability, duration};
 pub use json::UniqueKeys;
 pub use key::Key;
 pub use kind::{Author, KUMA_KINDS, Kind, KindInfo, Scope, SyncScope, UnknownKind, WireFormat};
 pub use names::{fnv1a, hashed_name, unhashed_name};
 pub use origin::{InvalidReason, MAX_REASON_BYTES, Origin};
-pub use policy_scope::{MAX_ZONE_POLICY_BYTES, zone_copy_key};
+pub use policy_scope::zone_copy_key;
 pub use printable::{MAX_PRINTABLE_BYTES, is_unprintable, printable, printable_lines};
+pub use quota::{
+    Account, DEFAULT_QUOTA_BYTES, InvalidQuota, Ledger, Metric, QuotaExceeded, QuotaScope,
+    QuotaSetting, Quotas, Usage, change_cost, quota_remedy,
+};
 pub use reserved::ReservedSecret;
 pub use resource::labels;
 pub use resource::{
@@ -82,9 +87,9 @@ pub use snapshot::{
     Tombstone, Upstream,
 };
 pub use transaction::{
-    Adoption, ApplyRejection, Check, DEFAULT_QUOTA_BYTES, Draft, Effect, Idempotency,
-    MAX_BULK_OPERATIONS, MAX_ENTRY_BYTES, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Operation,
-    Outcome, ReplacedStore, RequestId, SyncBatch, Transaction, WriteOptions,
+    Adoption, ApplyRejection, Check, Draft, Effect, Idempotency, MAX_BULK_OPERATIONS,
+    MAX_ENTRY_BYTES, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Operation, Outcome, ReplacedStore,
+    RequestId, SyncBatch, Transaction, WriteOptions,
 };
 pub use validate::{ValidatedSpec, check};
 pub use violation::{MAX_VIOLATIONS, Violation};

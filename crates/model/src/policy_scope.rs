@@ -1,6 +1,7 @@
 //! The rules for namespaced and zone-owned targetRef policies. Admission applies them to a user's
 //! write, and the global control plane applies them again to what a zone sends.
 
+use higuma_policy::capability::requirements;
 use higuma_policy::{NAMESPACE_LABEL, PolicyRole, ROLE_LABEL, RoleError};
 use serde_json::Value;
 
@@ -10,10 +11,6 @@ use crate::{
     Audience, Key, Kind, Labels, Owner, Resource, Snapshot, Spec, Violation, hashed_name, labels,
     unhashed_name,
 };
-
-/// Maximum total size of one zone's policies. Other zones may have to store them, so this is far
-/// below the state quota. It fits about 10,000 typical policies.
-pub const MAX_ZONE_POLICY_BYTES: usize = 8 << 20;
 
 /// Maximum number of labels on a zone's policy. Each takes more space in KDS than in the store, and
 /// a policy must fit in one batch.
@@ -37,6 +34,22 @@ pub(crate) fn role(labels: &Labels, spec: &Value) -> Result<PolicyRole, Violatio
         return Err(Violation::new("spec.targetRef.kind", reason));
     }
     Ok(role)
+}
+
+/// Checks that a policy with a canonical `spec` stays within the reach of its role.
+pub(crate) fn check_reach(kind: Kind, labels: &Labels, spec: &Spec) -> Result<(), Violation> {
+    let value = to_value(spec);
+    let (Some(policy), Ok(role)) = (kind.info().policy, PolicyRole::from_policy(labels, &value))
+    else {
+        return Ok(());
+    };
+    if role == PolicyRole::System {
+        return Ok(());
+    }
+
+    let checked = role.check_scope(&value, &requirements(policy.schema(), &value));
+    checked
+        .map_err(|Violation { field, reason }| Violation::new(path::join("spec", &field), reason))
 }
 
 /// Returns a warning if the role label overrides the role that the policy would otherwise have, as
@@ -139,11 +152,5 @@ impl Snapshot {
     pub fn zone_policies(&self) -> impl Iterator<Item = &Resource> {
         let kinds = Kind::ALL.into_iter().filter(|kind| kind.info().is_target_ref_policy());
         kinds.flat_map(|kind| self.of_kind(kind)).map(AsRef::as_ref).filter(|r| r.is_zone_policy())
-    }
-
-    /// Returns the total size of the policies that `zone` owns.
-    pub fn zone_policy_bytes(&self, zone: &str) -> usize {
-        let owner = Owner::zone(zone);
-        self.zone_policies().filter(|policy| policy.owner == owner).map(Resource::size).sum()
     }
 }

@@ -182,6 +182,11 @@ impl Resource {
         self.labels.get(labels::DISPLAY_NAME).map_or_else(|| self.key.name(), String::as_str)
     }
 
+    /// Returns the Kubernetes namespace whose tenant controls the resource, if any.
+    pub fn tenant_namespace(&self) -> Option<&str> {
+        crate::quota::tenant_namespace(&self.key, &self.labels)
+    }
+
     /// Returns whether this proxy has the [`labels::SILENT`] label.
     pub fn is_silent(&self) -> bool {
         self.labels.contains_key(labels::SILENT)
@@ -228,6 +233,10 @@ pub mod labels {
     /// Set by a zone on its copy of another zone's resource that an adopted global lacks, or has in
     /// an older version.
     pub const RETAINED: &str = "higuma.io/retained";
+    /// On the Dataplane of a pod, the UID of that pod.
+    pub const POD_UID: &str = "higuma.io/pod-uid";
+    /// On a Secret that a user with a role has written, a value that differs for each write.
+    pub const REVISION: &str = "higuma.io/revision";
     /// Set by a zone on a Dataplane or ZoneIngress that disconnected without deregistering. Its
     /// endpoints are tried last.
     pub const SILENT: &str = "higuma.io/silent";

@@ -15,7 +15,7 @@ use imbl::Vector;
 
 use crate::delta::Delta;
 use crate::resource::{Owner, Resource};
-use crate::{ClusterVersion, Key, Kind};
+use crate::{ClusterVersion, Key, Kind, Ledger};
 
 pub use contents::Contents;
 pub use encryption::{Encryption, ReencryptedSecret};
@@ -167,7 +167,12 @@ impl Snapshot {
 
     /// Returns the total [`Resource::size`] of all resources.
     pub fn bytes(&self) -> u64 {
-        self.resources.bytes()
+        self.ledger().bytes()
+    }
+
+    /// Returns what each mesh, zone and namespace uses.
+    pub fn ledger(&self) -> &Ledger {
+        self.resources.ledger()
     }
 
     /// Returns a hash of all resources. Nodes at the same version with different hashes have

@@ -21,10 +21,6 @@ pub const MAX_TRANSACTION_BYTES: usize = 3 << 19;
 /// [`MAX_TRANSACTION_BYTES`] is for CA secrets, checks and framing.
 pub const MAX_ENTRY_BYTES: usize = 2 << 20;
 
-/// The default limit on the total size of resources, above which operator writes are rejected. All
-/// resources are held in memory, where they take about three times this size.
-pub const DEFAULT_QUOTA_BYTES: u64 = 512 << 20;
-
 /// The ID of a write, used to deduplicate retries. IDs are ordered by `at`. One that is older than
 /// the cached results is rejected, so it is never applied twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -193,6 +189,25 @@ pub struct Draft {
     pub labels: Labels,
     pub spec: Spec,
     pub status: Option<Arc<str>>,
+}
+
+impl Draft {
+    /// Returns the resource that `owner` would store, with zero versions and timestamps.
+    pub fn to_resource(&self, owner: Owner) -> Resource {
+        let Self { key, audience, labels, spec, status } = self.clone();
+        Resource {
+            key,
+            owner,
+            version: 0,
+            modified_at: 0,
+            created: Timestamp(0),
+            modified: Timestamp(0),
+            audience,
+            labels,
+            spec,
+            status,
+        }
+    }
 }
 
 /// The result of applying a transaction, which is the same on every node.

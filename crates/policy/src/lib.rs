@@ -13,6 +13,7 @@
 //! reference page and structural validation come from its types. If it uses a new Envoy feature, it
 //! also needs a field in the plan and its translation in the `xds` crate.
 
+pub mod capability;
 mod client_match;
 mod destination;
 pub mod duration;
@@ -32,11 +33,12 @@ pub mod tags;
 mod target;
 pub mod violation;
 
+pub use capability::{Capabilities, Capability};
 pub use destination::{ANY_SERVICE, Destination, Protocol};
 pub use duration::GoDuration;
 pub use evaluate::{
-    Context, Effective, MeshContext, Note, Place, Policies, Report, Selection, Selector, Services,
-    Severity,
+    Context, Effective, MeshContext, Note, Place, Policies, ProducerItems, Report, Selection,
+    Selector, Services, Severity,
 };
 pub use kind::{ParsedSpec, PolicyKind, SpecSource};
 pub use policy::{BackendName, Metadata, Origin, Policy, PolicyName};

@@ -30,7 +30,7 @@ pub enum Origin {
 }
 
 impl Origin {
-    pub(crate) fn zone(&self) -> Option<&Arc<str>> {
+    pub fn zone(&self) -> Option<&Arc<str>> {
         match self {
             Self::Global => None,
             Self::Zone(zone) => Some(zone),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use crate::capability::{Capabilities, requirements};
 use crate::destination::{ANY_SERVICE, Destination};
 use crate::kind::{PolicyKind, Shape, SpecSource, part};
 pub use crate::metadata::{Metadata, Origin, PolicyName};
@@ -75,6 +76,7 @@ pub struct Policy {
     destinations: Vec<TagSelector>,
     created: i64,
     references: References,
+    capabilities: Capabilities,
     /// Whether the kind's `FAIL_CLOSED` applies instead of the items.
     pub(crate) fails_closed: bool,
     problem: Option<String>,
@@ -85,7 +87,8 @@ impl Policy {
     /// Parses a stored `spec`.
     ///
     /// # Errors
-    /// Returns the first violation, unless the kind fails closed. See [`problem`](Self::problem).
+    /// Returns the first violation, unless the kind fails closed (see [`problem`](Self::problem)).
+    /// Also fails if the policy reaches beyond its role.
     pub fn new(
         kind: &'static PolicyKind,
         meta: Metadata<'_>,
@@ -115,6 +118,12 @@ impl Policy {
             true => PolicyRole::System,
             false => PolicyRole::from_policy(meta.labels, canonical).unwrap_or_else(narrowest),
         };
+        let requirements = requirements(kind.schema(), canonical);
+        let scope_violation = role.check_scope(canonical, &requirements).err();
+        if let Some(violation) = scope_violation.filter(|_| problem.is_none()) {
+            return Err(violation);
+        }
+
         let Items { to, inbound, whole } = Items::parse(kind, canonical);
         let mut references = References::default();
         to.iter().for_each(|item| (kind.references)(&item.conf, &mut references));
@@ -134,6 +143,7 @@ impl Policy {
             destinations: part(&canonical["destinations"]),
             created: meta.created,
             references,
+            capabilities: requirements.iter().map(|required| required.capability).collect(),
             fails_closed: problem.is_some() && kind.fail_closed.is_some(),
             problem,
             spec: spec.clone(),
@@ -142,6 +152,25 @@ impl Policy {
 
     pub fn name(&self) -> &PolicyName {
         &self.id
+    }
+
+    /// Returns the capabilities that its fields need.
+    pub fn capabilities(&self) -> Capabilities {
+        self.capabilities
+    }
+
+    /// Returns the size of its spec in JSON.
+    pub(crate) fn bytes(&self) -> usize {
+        self.spec.len()
+    }
+
+    pub fn role(&self) -> PolicyRole {
+        self.role
+    }
+
+    /// Returns whether two policies differ at most in their names and origins.
+    pub(crate) fn has_same_effect(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.namespace() == other.namespace() && self.spec == other.spec
     }
 
     /// Returns whether the policy selects by `sources` and `destinations`.
@@ -200,7 +229,7 @@ impl Policy {
         Named { name: &self.id.name, labels: &self.labels }
     }
 
-    pub(crate) fn namespace(&self) -> Option<&str> {
+    pub fn namespace(&self) -> Option<&str> {
         self.named().namespace()
     }
 

@@ -1,8 +1,23 @@
 //! Namespaces and policy roles, which limit the proxies that a policy reaches.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
 use crate::Labels;
+use crate::capability::Requirement;
+use crate::duration::parse_go;
+use crate::kind::items;
+use crate::schema::log_format;
+use crate::violation::Violation;
+
+/// Each can expand to 60 KiB of headers, in every request of a client.
+const MAX_PRODUCER_OPERATORS: usize = 32;
+
+/// The fields of a `to` item that make a client work at intervals, even if it never calls the service.
+const TIMERS: [&str; 3] =
+    ["default.interval", "default.noTrafficInterval", "default.outlierDetection.interval"];
+const MIN_PRODUCER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The label, or inbound tag, that holds a resource's Kubernetes namespace.
 pub const NAMESPACE_LABEL: &str = "k8s.kuma.io/namespace";
@@ -85,6 +100,45 @@ impl PolicyRole {
         }
     }
 
+    /// Checks that a policy with this role stays within its reach. `requirements` are those of its
+    /// canonical `spec`.
+    ///
+    /// # Errors
+    /// Returns the first offending field, relative to the spec.
+    pub fn check_scope(self, spec: &Value, requirements: &[Requirement]) -> Result<(), Violation> {
+        if self != Self::System && spec["targetRef"]["kind"] == "MeshExternalService" {
+            let reason = "a MeshExternalService belongs to no namespace, so only a policy in the \
+                system namespace can select it";
+            return Err(Violation::new("targetRef.kind", reason));
+        }
+
+        if self != Self::Producer {
+            return Ok(());
+        }
+
+        if count_copying_operators(spec) > MAX_PRODUCER_OPERATORS {
+            let reason = format!(
+                "a producer policy can have at most {MAX_PRODUCER_OPERATORS} operators that copy \
+                 data, such as %RESP(…)%, because they expand in the proxies of its clients"
+            );
+            return Err(Violation::new("to", reason));
+        }
+
+        if let Some(field) = find_short_interval(spec) {
+            let reason = "must be at least 1s in a producer policy, because it runs in the proxies \
+                of its clients";
+            return Err(Violation::new(field, reason));
+        }
+
+        let Some(required) = requirements.first() else { return Ok(()) };
+        let reason = format!(
+            "{}, which a producer policy may not do, because it runs in the proxies of its \
+             clients. Use a policy in the clients' namespace or in the system namespace",
+            required.capability.effect()
+        );
+        Err(Violation::new(&required.field, reason))
+    }
+
     fn implied(namespace: &str, spec: &Value) -> Result<Self, RoleError> {
         let items = |field: &str| spec[field].as_array().map_or(&[][..], Vec::as_slice);
         let to = items("to");
@@ -102,6 +156,20 @@ impl PolicyRole {
     }
 }
 
+/// Returns the path of the first of the [`TIMERS`] that is too short for a producer.
+fn find_short_interval(spec: &Value) -> Option<String> {
+    for (index, item) in items(&spec["to"]).iter().enumerate() {
+        for timer in TIMERS {
+            let value = timer.split('.').fold(item, |value, name| &value[name]);
+            let interval = value.as_str().and_then(parse_go);
+            if interval.is_some_and(|interval| interval < MIN_PRODUCER_INTERVAL) {
+                return Some(format!("to[{index}].{timer}"));
+            }
+        }
+    }
+    None
+}
+
 /// Returns whether a `to` reference names a service or route of `namespace`.
 fn names_own(target: &Value, namespace: &str) -> bool {
     let Some(name) = target["name"].as_str() else { return false };
@@ -117,4 +185,13 @@ pub(crate) fn split_service_tag(tag: &str) -> Option<(&str, &str)> {
     let mut parts = tag.split('_');
     let (name, namespace) = (parts.next()?, parts.next()?);
     (parts.next()? == "svc" && parts.nth(1).is_none()).then_some((name, namespace))
+}
+
+fn count_copying_operators(value: &Value) -> usize {
+    match value {
+        Value::String(text) => log_format::copying_operators(text),
+        Value::Array(items) => items.iter().map(count_copying_operators).sum(),
+        Value::Object(fields) => fields.values().map(count_copying_operators).sum(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+    }
 }

@@ -262,7 +262,7 @@ impl TargetRef {
         if let Some(name) = self.display_name() {
             tags.insert(SERVICE_TAG.to_owned(), name.to_owned());
         }
-        if tags.is_empty() { Client::Any } else { Client::Tagged(tags) }
+        if tags.is_empty() { Client::Any } else { Client::Tagged(tags.into()) }
     }
 
     /// Returns whether the reference selects a Dataplane or route. `namespace` is the policy's.

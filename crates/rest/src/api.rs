@@ -8,7 +8,7 @@ use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use higuma_model::spec::CaParams;
-use higuma_model::{Loopback, Role, Timestamp};
+use higuma_model::{Loopback, Quotas, Role, Timestamp};
 use higuma_serve::Budget;
 use higuma_serve::pki::PkiError;
 use higuma_store::{SharedProbe, Store};
@@ -22,6 +22,7 @@ use crate::index::{self, Indexes};
 use crate::local_admin::LocalCredential;
 use crate::mutant::Mutant;
 use crate::progress::Progress;
+use crate::quota::Writers;
 use crate::response::VERSION_HEADER;
 use crate::roles::Roles;
 use crate::{backup, expiry, guard, routes, tokens, watch};
@@ -62,8 +63,9 @@ pub struct Api {
     pub authority: Arc<dyn Authority>,
     /// Delivery progress of this node's zones or proxies.
     pub progress: Arc<dyn Progress>,
-    /// Maximum total size of all resources, in bytes. Operator writes that exceed it are rejected.
-    pub quota: u64,
+    pub quotas: Arc<Quotas>,
+    /// Whether to evaluate no resources, because one of them may crash the process.
+    pub safe_mode: bool,
     /// Whether proxies may be on loopback addresses.
     pub loopback: Loopback,
     /// Whether loopback callers are administrators without a token.
@@ -91,6 +93,7 @@ pub struct Slots {
     pub(crate) watches: Budget,
     /// Bytes of requests in progress.
     pub(crate) requests: Budget,
+    pub(crate) writers: Writers,
 }
 
 impl Default for Slots {
@@ -102,6 +105,7 @@ impl Default for Slots {
             indexes: Indexes::default(),
             watches: Budget::new(watch::MAX_WATCHES),
             requests: Budget::new(guard::REQUEST_BUDGET),
+            writers: Writers::default(),
         }
     }
 }

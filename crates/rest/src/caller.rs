@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use higuma_model::{Key, Kind, Snapshot, Timestamp};
+use higuma_model::{Key, Kind, Principal, Snapshot, Timestamp};
 use higuma_serve::Peer;
 use higuma_tokens::{TokenError, VerifiedCredential};
 use http::request::Parts;
@@ -150,6 +150,19 @@ impl Caller {
 
     pub(crate) fn can_issue_tokens(&self, scope: &MeshScope) -> bool {
         self.is_admin() || self.roles.allow_tokens(&self.user(), scope)
+    }
+
+    /// Returns the caller as the author of a change to `key`.
+    pub(crate) fn principal(&self, key: &Key) -> Principal {
+        if self.is_admin() {
+            return Principal::Administrator;
+        }
+        Principal::User(self.roles.capabilities(&self.user(), key))
+    }
+
+    /// Returns whether the caller may read or write anything in `scope`.
+    pub(crate) fn has_access_in(&self, scope: &MeshScope) -> bool {
+        self.is_admin() || self.roles.allow_scope(&self.user(), scope)
     }
 
     pub(crate) fn has_any_access(&self, access: Access) -> bool {

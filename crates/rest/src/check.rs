@@ -11,6 +11,7 @@ use higuma_api::check::{Check, Checks, Finding, Status};
 use higuma_api::cluster::{Cluster, Member};
 use higuma_api::progress::{Laggard, Notice, Propagation, ZoneProgress};
 use higuma_api::query::{Query, QueryError, RetainedResources, Versions, ZoneHealth};
+use higuma_api::quota::QuotaUsage;
 use higuma_model::spec::ZoneInsight;
 use higuma_model::{Key, Kind, Role, Snapshot, unmatched_references};
 use higuma_store::{ProbedCluster, WriteError};
@@ -69,7 +70,8 @@ async fn measure(api: &Api) -> Result<Measurement, ApiError> {
     let state = api.store.snapshot();
     let policies = evaluate(api, {
         let state = state.clone();
-        move || policies(&state)
+        let safe_mode = api.safe_mode;
+        move || if safe_mode { vec![safe_mode_finding()] } else { policies(&state) }
     });
     let (probed, (), versions, health, global_access, policies) = tokio::join!(
         api.store.probe_cluster(),
@@ -115,6 +117,12 @@ async fn measure(api: &Api) -> Result<Measurement, ApiError> {
             "proxies",
             "every proxy is connected and has accepted its configuration",
             proxies(&propagation),
+        ),
+        summarize("resources", "no zone skips a resource", skipped(&propagation)),
+        summarize(
+            "quotas",
+            "no mesh, zone or namespace is near a quota",
+            tenant_quotas(api, &state),
         ),
         summarize(
             "policies",
@@ -214,8 +222,8 @@ fn member_health(member: &Member) -> Option<Finding> {
 }
 
 fn quota(api: &Api, state: &Snapshot) -> Vec<Finding> {
-    let free = api.quota.saturating_sub(state.bytes());
-    if free >= api.quota / 10 {
+    let free = api.quotas.total().saturating_sub(state.bytes());
+    if free >= api.quotas.total() / 10 {
         return Vec::new();
     }
 
@@ -223,7 +231,7 @@ fn quota(api: &Api, state: &Snapshot) -> Vec<Finding> {
     let message = format!(
         "resources use {} of the quota of {} bytes, and writes that exceed it fail",
         state.bytes(),
-        api.quota
+        api.quotas.total()
     );
     vec![finding(status, message, "delete unused resources, or raise --state-quota")]
 }
@@ -522,6 +530,39 @@ fn proxies(propagation: &Propagation) -> Vec<Finding> {
         }));
     }
     findings
+}
+
+fn skipped(propagation: &Propagation) -> Vec<Finding> {
+    let mut zones_by_resource = BTreeMap::<String, Vec<&str>>::new();
+    for (name, zone) in &propagation.zones {
+        for resource in &zone.skipped {
+            zones_by_resource.entry(resource.to_string()).or_default().push(name);
+        }
+    }
+
+    let describe = |(resource, zones): (String, Vec<&str>)| {
+        let message = format!("skipped in zone {}: {resource}", zones.join(", "));
+        finding(Status::Warning, message, "correct or delete it at its owner")
+    };
+    zones_by_resource.into_iter().map(describe).collect()
+}
+
+fn tenant_quotas(api: &Api, state: &Snapshot) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for QuotaUsage { scope, name, metric, used, limit, .. } in api.quota_usages(state, |_| true) {
+        // Tenants stop at seven eighths of a zone's limits.
+        if used >= limit - limit / 5 {
+            let message = format!("{scope} {name} uses {used} of its {metric} quota of {limit}");
+            let fix = format!("delete unused resources, or raise --quota {scope}/{name}.{metric}");
+            findings.push(finding(Status::Warning, message, &fix));
+        }
+    }
+    findings
+}
+
+fn safe_mode_finding() -> Finding {
+    let message = "this control plane runs in safe mode, and evaluates no resources".to_owned();
+    finding(Status::Fail, message, "delete the faulty resource, then restart without --safe-mode")
 }
 
 fn policies(state: &Snapshot) -> Vec<Finding> {

@@ -142,6 +142,13 @@ impl ApiError {
         let title = action.title();
         match rejection {
             Rejection::Invalid(violations) => Self::invalid(action, violations),
+            Rejection::Forbidden(violations) => {
+                let detail = "The resource needs capabilities that you do not have";
+                Self { violations, ..Self::new(StatusCode::FORBIDDEN, "Access Denied", detail) }
+            }
+            Rejection::QuotaExceeded(error) => {
+                Self::new(StatusCode::INSUFFICIENT_STORAGE, title, error.to_string())
+            }
             Rejection::ReadOnly { detail } => Self::not_allowed(detail),
             Rejection::MeshNotFound(mesh) => Self::new(
                 StatusCode::NOT_FOUND,
@@ -290,7 +297,7 @@ impl IntoResponse for ApiError {
             compacted: self.compacted,
         };
         let mut response = response::json(self.status, &body);
-        if self.status == StatusCode::SERVICE_UNAVAILABLE {
+        if matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
             response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER);
         }
         if self.status == StatusCode::UNAUTHORIZED {

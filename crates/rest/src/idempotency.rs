@@ -9,6 +9,7 @@ use http::request::Parts;
 use http::{HeaderName, header};
 use sha2::{Digest, Sha256};
 
+use crate::caller::Caller;
 use crate::error::{Action, ApiError};
 
 const HEADER: HeaderName = HeaderName::from_static("idempotency-key");
@@ -59,7 +60,14 @@ impl IdempotencyKey {
             header(header::IF_NONE_MATCH),
             body,
         ]);
-        Ok(Some(Self { key: digest(&[bare.as_bytes()]), request }))
+
+        // Otherwise a user could take the key of another user's request, or read its response.
+        let caller = Caller::from_request(parts);
+        let key = match caller.is_admin() {
+            true => digest(&[bare.as_bytes()]),
+            false => digest(&[bare.as_bytes(), caller.name.as_bytes()]),
+        };
+        Ok(Some(Self { key, request }))
     }
 
     /// Returns the recorded result for this key, if any.

@@ -1,14 +1,14 @@
 //! Writes on behalf of Kubernetes objects. They pass the same admission as REST requests.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt as _};
-use higuma_api::progress::ZoneProgress;
-use higuma_kubernetes::{Target, WriteError};
+use higuma_api::progress::{SkippedResource, ZoneProgress};
+use higuma_kubernetes::{Applied, Target, WriteError};
 use higuma_model::{
-    Admission, Document, Kind, Origin, Precondition, Resource, Snapshot, Transaction,
-    TransactionBuilder,
+    Admission, Document, Key, Kind, Origin, Precondition, Principal, Resource, Role, Snapshot,
+    Transaction, TransactionBuilder,
 };
 use higuma_store::{Consistency, preview};
 use tokio::sync::watch;
@@ -25,14 +25,24 @@ fn failed(error: impl std::fmt::Display) -> WriteError {
 }
 
 impl Api {
-    fn admission<'a>(&'a self, snapshot: &'a Snapshot, disable_mtls: bool) -> Admission<'a> {
-        let (now, role, loopback) = (now(), &self.role, self.loopback);
+    fn admission<'a>(&'a self, snapshot: &'a Snapshot) -> Admission<'a> {
+        let now = now();
         let id = snapshot.request_id(now, random());
-        Admission { snapshot, role, id, now, strict: true, disable_mtls, loopback }
+        let admission = Admission::new(snapshot, &self.role, id, now);
+        Admission { quotas: &self.quotas, loopback: self.loopback, ..admission }
     }
 
-    async fn write_imported(&self, mut transaction: Transaction) -> Result<u64, WriteError> {
-        transaction.options.quota = Some(self.quota);
+    /// Returns the key of a skipped resource, if this control plane owns it.
+    fn own_key(&self, resource: &SkippedResource) -> Option<Key> {
+        let owner = match &self.role {
+            Role::Zone(zone) => zone,
+            Role::Global | Role::Standalone(_) => "",
+        };
+        let key = Key::new(resource.r#type.parse().ok()?, &resource.mesh, &resource.name);
+        (resource.zone == owner).then_some(key)
+    }
+
+    async fn write_imported(&self, transaction: Transaction) -> Result<u64, WriteError> {
         let origin =
             Origin { actor: Some(ACTOR.into()), node: self.store.node(), ..Origin::default() };
         self.store.write_with_origin(&transaction, &origin).await.map_err(failed)
@@ -41,10 +51,12 @@ impl Api {
     async fn import(
         &self,
         documents: Vec<Document>,
+        principal: Principal,
         disable_mtls: bool,
     ) -> Result<u64, WriteError> {
         let base = self.store.read(Consistency::Linearizable).await.map_err(failed)?;
-        let (first, mut state) = (self.admission(&base, disable_mtls), Snapshot::clone(&base));
+        let first = Admission { principal, disable_mtls, ..self.admission(&base) };
+        let mut state = Snapshot::clone(&base);
         let (mut builder, pending) =
             (TransactionBuilder::new(&first), Vec::from_iter(documents.iter().skip(1)));
         for document in &documents {
@@ -56,8 +68,9 @@ impl Api {
             builder.add(&state, &document.key(), admitted)?;
             state = next.map_err(failed)?.unwrap_or(state);
         }
-        let (transaction, stored) =
-            (builder.build(), documents.first().and_then(|it| base.get(&it.key())));
+        let mut transaction = builder.build();
+        transaction.options.quota = Some(self.state_quota(principal));
+        let stored = documents.first().and_then(|document| base.get(&document.key()));
         match stored.filter(|_| transaction.operations.is_empty()) {
             Some(unchanged) => Ok(unchanged.modified_at),
             None => self.write_imported(transaction).await,
@@ -73,9 +86,10 @@ impl Target for Api {
     fn put(
         &self,
         documents: Vec<Document>,
+        principal: Principal,
         disable_mtls: bool,
     ) -> BoxFuture<'_, Result<u64, WriteError>> {
-        self.import(documents, disable_mtls).boxed()
+        self.import(documents, principal, disable_mtls).boxed()
     }
 
     fn delete<'a>(&'a self, resource: &'a Resource) -> BoxFuture<'a, Result<(), WriteError>> {
@@ -87,25 +101,48 @@ impl Target for Api {
                 return Ok(());
             }
             let admitted =
-                self.admission(&snapshot, false).delete_imported(&resource.key, Some(unchanged))?;
+                self.admission(&snapshot).delete_imported(&resource.key, Some(unchanged))?;
             let Some(transaction) = admitted.transaction else { return Ok(()) };
             self.write_imported(transaction).await.map(drop)
         };
         delete.boxed()
     }
 
-    fn applied(&self) -> BoxFuture<'_, (u64, String)> {
+    fn applied(&self) -> BoxFuture<'_, Applied> {
         let applied = async {
             self.progress.refresh().await;
             let snapshot = self.store.snapshot();
             let stored = snapshot.of_kind(Kind::Zone).map(|zone| zone.key.name());
             let stored = stored.filter(|zone| exclusion(&snapshot, zone).is_none());
             let zones: BTreeSet<_> = stored.chain(self.role.zone().map(|zone| &**zone)).collect();
-            let versions = zones.into_iter().map(|zone| match self.progress.zone(zone) {
-                Some(progress) => zone_version(zone, &progress),
-                None => (0, format!("zone {zone} is not connected")),
-            });
-            versions.min().unwrap_or_else(|| (snapshot.version(), String::new()))
+
+            let mut versions = Vec::new();
+            let mut skipped = BTreeMap::new();
+            let meshes = snapshot.of_kind(Kind::Mesh).map(|mesh| mesh.key.name().to_owned());
+            let mut by_mesh = BTreeMap::from_iter(meshes.map(|mesh| (mesh, snapshot.version())));
+            for zone in zones {
+                let Some(progress) = self.progress.zone(zone) else {
+                    versions.push((0, format!("zone {zone} is not connected")));
+                    by_mesh.clear();
+                    continue;
+                };
+
+                let (of_all, pending) = zone_version(zone, &progress);
+                versions.push((of_all, pending));
+                for (mesh, version) in &mut by_mesh {
+                    let in_zone = progress.mesh_versions.get(mesh).max(of_all);
+                    *version = in_zone.min(*version);
+                }
+
+                for resource in &progress.skipped {
+                    let reason = format!("zone {zone} skips it: {}", resource.reason);
+                    skipped.extend(self.own_key(resource).map(|key| (key, reason)));
+                }
+            }
+
+            let lowest = versions.into_iter().min();
+            let (version, pending) = lowest.unwrap_or_else(|| (snapshot.version(), String::new()));
+            Applied { version, by_mesh, pending, skipped }
         };
         applied.boxed()
     }

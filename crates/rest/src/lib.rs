@@ -33,6 +33,7 @@ mod path;
 mod permission;
 mod progress;
 mod query;
+mod quota;
 mod read;
 mod response;
 mod roles;

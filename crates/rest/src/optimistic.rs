@@ -30,7 +30,7 @@ impl Basis {
     /// Returns this node's state, or `None` if the changes need a linearizable read.
     pub(crate) fn local(api: &Api, intents: &[Intent<'_>]) -> Option<Self> {
         let snapshot = api.store.applied_state();
-        let checks = read_set(&snapshot, &api.role, intents)?;
+        let checks = read_set(&snapshot, intents)?;
         Some(Self { snapshot, checks })
     }
 }

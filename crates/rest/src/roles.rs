@@ -6,6 +6,11 @@
 //!   meshes: [shop]
 //!   types: [TrafficPermission, TrafficRoute]
 //!   access: write             # includes read
+//! - groups: [shop-platform]
+//!   meshes: [shop]
+//!   types: [MeshExternalService]
+//!   access: write
+//!   capabilities: [addresses, secrets]   # defaults to [addresses]
 //! - users: [ci@shop]
 //!   meshes: [shop]
 //!   types: [DataplaneToken]   # issue tokens; not included in '*'
@@ -19,7 +24,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use higuma_model::{Key, Kind, Scope, UnknownKind};
+use higuma_model::{Capabilities, Capability, Key, Kind, Scope, UnknownKind};
 use higuma_serve::{Tasks, poll_files};
 use serde::Deserialize;
 use tokio::sync::watch;
@@ -27,6 +32,9 @@ use tokio::sync::watch;
 const ALL: &str = "*";
 /// Pseudo-type that grants issuing dataplane tokens, and therefore proxy identities.
 const DATAPLANE_TOKEN: &str = "DataplaneToken";
+
+/// External services and collectors mean nothing without an address.
+const DEFAULT_CAPABILITIES: Capabilities = Capabilities::new(&[Capability::Addresses]);
 
 /// A few hundred bytes for each binding.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -69,6 +77,8 @@ pub enum BindingError {
     SecretRequiresWrite,
     #[error("a {DATAPLANE_TOKEN} can be issued but not read: bind it with access: write")]
     TokenRequiresWrite,
+    #[error("capabilities apply only to writes: remove them, or use access: write")]
+    CapabilitiesRequireWrite,
     #[error(transparent)]
     Unknown(#[from] UnknownKind),
 }
@@ -90,6 +100,7 @@ struct Binding {
     /// Whether the binding allows issuing dataplane tokens.
     tokens: bool,
     access: Access,
+    capabilities: Capabilities,
 }
 
 /// An access level. Write includes read.
@@ -156,6 +167,7 @@ struct RawBinding {
     meshes: Vec<String>,
     types: Vec<String>,
     access: Access,
+    capabilities: Option<Vec<Capability>>,
 }
 
 impl Roles {
@@ -186,6 +198,23 @@ impl Roles {
         self.bindings
             .iter()
             .any(|binding| binding.applies_to(user) && binding.allows(access, kind, scope))
+    }
+
+    /// Returns the capabilities of the bindings that let the user write `key`.
+    pub(crate) fn capabilities(&self, user: &User<'_>, key: &Key) -> Capabilities {
+        let scope = MeshScope::from_key(key);
+        let mut held = Capabilities::NONE;
+        for binding in &self.bindings {
+            if binding.applies_to(user) && binding.allows(Access::Write, key.kind(), &scope) {
+                held = held.union(binding.capabilities);
+            }
+        }
+        held
+    }
+
+    /// Returns whether any binding of the user covers `scope`.
+    pub(crate) fn allow_scope(&self, user: &User<'_>, scope: &MeshScope) -> bool {
+        self.bindings.iter().any(|binding| binding.applies_to(user) && binding.covers(scope))
     }
 
     /// Returns whether the user may issue dataplane tokens.
@@ -261,8 +290,14 @@ impl RawBinding {
             }
             Some(kinds)
         };
+
+        if self.capabilities.is_some() && self.access != Access::Write {
+            return Err(BindingError::CapabilitiesRequireWrite);
+        }
+        let capabilities = self.capabilities.map_or(DEFAULT_CAPABILITIES, Capabilities::from_iter);
+
         let Self { users, groups, access, .. } = self;
-        Ok(Binding { users, groups, meshes, kinds, tokens, access })
+        Ok(Binding { users, groups, meshes, kinds, tokens, access, capabilities })
     }
 }
 

@@ -65,7 +65,8 @@ pub(crate) async fn transactions(
         .map_err(|violations| ApiError::invalid(ACTION, violations))?;
     authorize(&caller, &ops)?;
     let origin = origin::from_request(api, ACTION, parts)?;
-    apply(api, &caller, &TransactionRequest { ops, query, idempotency_key, origin }).await
+    let _turn = api.start_change(&caller, body.len()).await?;
+    apply(api, &TransactionRequest { caller, ops, query, idempotency_key, origin }).await
 }
 
 /// Authorizes every operation before any is admitted.
@@ -82,23 +83,21 @@ fn authorize(caller: &Caller, ops: &[RequestOp]) -> Result<(), ApiError> {
 
 /// A parsed transaction request.
 struct TransactionRequest {
+    caller: Caller,
     ops: Vec<RequestOp>,
     query: Query,
     idempotency_key: Option<IdempotencyKey>,
     origin: Origin,
 }
 
-async fn apply(
-    api: &Api,
-    caller: &Caller,
-    request: &TransactionRequest,
-) -> Result<ApiResponse, ApiError> {
+async fn apply(api: &Api, request: &TransactionRequest) -> Result<ApiResponse, ApiError> {
     // A dry run writes no entry that could carry checks, and a bulk entry has no room for more.
     let mut local = None;
     if !request.query.dry_run && !request.query.bulk {
         local = Basis::local(api, &request.intents());
     }
-    optimistic::write(api, caller, ACTION, local, |basis| attempt(api, request, basis)).await
+    optimistic::write(api, &request.caller, ACTION, local, |basis| attempt(api, request, basis))
+        .await
 }
 
 /// Admits the request against one snapshot and writes it.
@@ -121,7 +120,9 @@ async fn attempt(
         let (operations, also_deleted) = plan.preview(request, &snapshot)?;
         let expiring = request.ops.iter().flat_map(|op| mesh_warnings(&plan.after, &op.key));
         let mut warnings: Vec<_> = expiring.collect();
-        warnings.extend(plan.collect_warnings(request, snapshot).await);
+        if !api.safe_mode {
+            warnings.extend(plan.collect_warnings(request, snapshot).await);
+        }
 
         let preview = Some(Preview { dry_run: true, also_deleted, advice: warnings });
         let result = TransactionResult { version, operations, preview };
@@ -196,8 +197,14 @@ impl TransactionRequest {
     async fn plan(&self, api: &Api, before: &Snapshot, now: Timestamp) -> Result<Plan, ApiError> {
         let id = before.request_id(now, random());
         let Query { strict, disable_mtls, .. } = self.query;
-        let (role, loopback) = (&api.role, api.loopback);
-        let first = Admission { snapshot: before, role, id, now, strict, disable_mtls, loopback };
+        let first = Admission {
+            quotas: &api.quotas,
+            strict,
+            disable_mtls,
+            loopback: api.loopback,
+            ..Admission::new(before, &api.role, id, now)
+        };
+        let mut quota = api.quotas.total();
         let mut builder = TransactionBuilder::new(&first);
         let mut effects = Vec::with_capacity(self.ops.len());
         let (mut state, mut warnings) = (before.clone(), Vec::new());
@@ -206,7 +213,9 @@ impl TransactionRequest {
             let locate =
                 |error: ApiError| error.in_operation(ACTION, &op.path(index), &op.subject());
             let rejected = |reason: Rejection| locate(ApiError::rejected(ACTION, reason));
-            let admission = Admission { snapshot: &state, ..first };
+            let principal = self.caller.principal(&op.key);
+            quota = quota.min(api.state_quota(principal));
+            let admission = Admission { snapshot: &state, principal, ..first };
             let admitted = match &op.change {
                 Change::Put { document, .. } => {
                     admission.put_with(document.clone(), op.precondition, &pending)
@@ -229,7 +238,7 @@ impl TransactionRequest {
             state = next;
         }
         let mut transaction = builder.build();
-        transaction.options.quota = Some(api.quota);
+        transaction.options.quota = Some(quota);
         transaction.options.idempotency =
             self.idempotency_key.map(|idempotency_key| idempotency_key.record(&effects));
         Ok(Plan { transaction, effects, after: state, warnings })

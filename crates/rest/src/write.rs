@@ -3,7 +3,7 @@
 use axum::body::Body;
 use higuma_model::{
     Admission, AdmittedChange, CaRequest, CaSource, Document, Effect, ExpectedKey, Intent, Key,
-    Origin, Rejection, RequestId, Role, Snapshot, Violation, check,
+    Origin, Principal, Rejection, RequestId, Role, Snapshot, Violation, check,
 };
 use higuma_serve::pki::{InvalidCa, ProvidedCa};
 use higuma_store::preview;
@@ -26,6 +26,7 @@ use crate::response::ApiResponse;
 struct WriteRequest<'a> {
     action: Action,
     key: &'a Key,
+    principal: Principal,
     query: Query,
     idempotency_key: Option<IdempotencyKey>,
     origin: Origin,
@@ -55,11 +56,13 @@ pub(crate) async fn put(
         Some(Err(_)) | None => Vec::new(),
     };
     let origin = origin::from_request(api, action, request)?;
-    let write = WriteRequest { action, key, query, idempotency_key, warnings, origin };
+    let caller = Caller::from_request(request);
+    let principal = caller.principal(key);
+    let write = WriteRequest { action, key, principal, query, idempotency_key, warnings, origin };
+    let _turn = api.start_change(&caller, body.len()).await?;
 
     let admit = |admission: &Admission<'_>| admission.put(document.clone(), precondition);
     let local = Basis::local(api, &[Intent::Put(key)]);
-    let caller = Caller::from_request(request);
     optimistic::write(api, &caller, action, local, |basis| write.attempt(api, basis, &admit)).await
 }
 
@@ -71,7 +74,11 @@ pub(crate) async fn delete(api: &Api, key: &Key, request: &Parts) -> Result<ApiR
     let idempotency_key = IdempotencyKey::from_request(action, request, &[])?;
     let origin = origin::from_request(api, action, request)?;
     let cascade = query.cascade;
-    let write = WriteRequest { action, key, query, idempotency_key, warnings: Vec::new(), origin };
+    let caller = Caller::from_request(request);
+    let principal = caller.principal(key);
+    let warnings = Vec::new();
+    let write = WriteRequest { action, key, principal, query, idempotency_key, warnings, origin };
+    let _turn = api.start_change(&caller, 0).await?;
 
     let admit = |admission: &Admission<'_>| {
         if cascade {
@@ -81,7 +88,6 @@ pub(crate) async fn delete(api: &Api, key: &Key, request: &Parts) -> Result<ApiR
         }
     };
     let local = Basis::local(api, &[Intent::Delete(key)]);
-    let caller = Caller::from_request(request);
     optimistic::write(api, &caller, action, local, |basis| write.attempt(api, basis, &admit)).await
 }
 
@@ -104,6 +110,8 @@ impl WriteRequest<'_> {
         let admission = Admission {
             snapshot: &snapshot,
             role: &api.role,
+            principal: self.principal,
+            quotas: &api.quotas,
             id,
             now,
             strict: self.query.strict,
@@ -137,7 +145,7 @@ impl WriteRequest<'_> {
         };
 
         transaction.checks.extend(checks);
-        transaction.options.quota = Some(api.quota);
+        transaction.options.quota = Some(api.state_quota(self.principal));
         let version = match api.store.write_with_origin(transaction, &self.origin).await {
             Ok(version) => version,
             Err(error) => return Ok(Attempt::from_error(error, |error| (action, error).into())),

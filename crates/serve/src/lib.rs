@@ -23,6 +23,7 @@ mod rest;
 mod secrets_file;
 mod slots;
 pub mod tasks;
+mod throttle;
 pub mod transport;
 
 pub use axum;
@@ -37,4 +38,5 @@ pub use poll::poll_files;
 pub use rest::{Https, RestListeners};
 pub use slots::{RequestGuard, Slot};
 pub use tasks::Tasks;
+pub use throttle::Throttle;
 pub use transport::{ClientAuth, Transport, TransportPaths, install_crypto_provider};

@@ -31,9 +31,12 @@ pub struct PlanState {
     _hostnames: Box<[Shared<HostnamePlan>]>,
     whole: Option<Arc<WholeProxy>>,
     pub(crate) patched: Box<[Patched]>,
+    /// See [`ProxyPlan::rejected`].
+    pub(crate) rejected: BTreeSet<Arc<str>>,
     /// Whether the configuration has problems that an endpoint change may resolve.
     needs_replan: bool,
     has_direct_access: bool,
+    exceeds_quota: bool,
 }
 
 impl Dependencies {
@@ -47,6 +50,8 @@ impl Dependencies {
             _hostnames: plan.hostnames.as_slice().into(),
             whole: plan.whole.clone(),
             patched: Box::default(),
+            rejected: plan.rejected.clone(),
+            exceeds_quota: plan.exceeds_quota,
             has_direct_access: !plan.direct_access.is_empty(),
             // The endpoints of the service that lost an SNI must not replace those of its holder.
             needs_replan: plan.has_conflict
@@ -108,6 +113,7 @@ impl World {
         services: &BTreeSet<ServiceKey>,
     ) -> Option<Vec<ResourceUpdate>> {
         if state.has_direct_access
+            || state.exceeds_quota
             || state.whole.as_ref().is_some_and(|it| !it.settings.patches.is_empty())
         {
             return None;
@@ -124,6 +130,7 @@ impl World {
             let (before, after) = (&old.outbound, &new.outbound);
             let is_same = before.clusters == after.clusters
                 && before.notes == after.notes
+                && before.producer_costs == after.producer_costs
                 && before.plan.logs == after.plan.logs
                 && before.services().eq(after.services())
                 && (old.listener == new.listener

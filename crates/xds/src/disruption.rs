@@ -81,11 +81,10 @@ pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
     });
     let lines =
         findings.disrupted.iter().map(|((mesh, cause), services)| warning(mesh, *cause, services));
-    let problems = findings
-        .problems
-        .iter()
-        .take(MAX_PROBLEMS)
-        .map(|Problem { key, message }| format!("{} {}: {message}", key.kind(), key.name()));
+    let problems =
+        findings.problems.iter().take(MAX_PROBLEMS).map(|Problem { key, message, .. }| {
+            format!("{} {}: {message}", key.kind(), key.name())
+        });
     lines.chain(problems).chain(incomplete).collect()
 }
 

@@ -161,6 +161,17 @@ pub(crate) fn stat(name: &str) -> String {
     name.chars().map(|c| if keep(c) { c } else { '_' }).collect()
 }
 
+/// Returns the name of the cluster and the route table of an external service at an egress. No SNI of a
+/// passthrough route ends like this, so a client cannot select the cluster directly.
+pub(crate) fn at_egress(sni: &str) -> String {
+    format!("external|{sni}|")
+}
+
+/// Returns whether `name` comes from [`at_egress`].
+pub(crate) fn is_at_egress(name: &str) -> bool {
+    name.starts_with("external|") && name.ends_with('|')
+}
+
 /// Returns the name of the SDS secret with a proxy's certificate and key.
 pub(crate) fn identity_secret(mesh: &str) -> String {
     format!("identity_cert:secret:{mesh}")

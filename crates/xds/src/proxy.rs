@@ -5,9 +5,13 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use higuma_model::{Key, Kind};
+use higuma_model::capability::is_local_host;
+use higuma_model::hostname::filtered_name;
+use higuma_model::{Capabilities, Capability, Key, Kind, Loopback};
 
 use crate::patch::PatchStatus;
+use crate::rejected::RejectedServices;
+use crate::{PlanState, Session};
 
 /// A proxy: the key of its resource, and the zone that serves it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +32,42 @@ pub struct Proxy {
     /// The address of its Kubernetes node.
     pub node_address: Option<IpAddr>,
     pub patches: PatchStatus,
+    pub rejected: RejectedServices,
+    pub host: HostPolicy,
+}
+
+/// What the operator of a proxy's host lets policies do there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HostPolicy {
+    /// Only files, code and local addresses concern a host.
+    pub capabilities: Capabilities,
+    /// Whether the whole zone runs on one host, where loopback addresses are ordinary.
+    pub loopback: Loopback,
+}
+
+impl HostPolicy {
+    /// The policy of an agent that predates capabilities.
+    pub const UNRESTRICTED: Self =
+        Self { capabilities: Capabilities::ALL, loopback: Loopback::Allowed };
+
+    pub(crate) fn allows(self, capability: Capability) -> bool {
+        self.capabilities.contains(capability)
+    }
+
+    /// Returns whether other proxies' and applications' calls may be sent to `host`.
+    pub(crate) fn allows_external_server(self, host: &str) -> bool {
+        if !is_local_host(host) || self.allows(Capability::LocalAddresses) {
+            return true;
+        }
+        let is_loopback = host.parse().map_or(true, |ip: IpAddr| ip.to_canonical().is_loopback());
+        is_loopback && self.loopback == Loopback::Allowed
+    }
+
+    /// Returns the name for Envoy to resolve, if the agent must keep `host` from leading to a local address.
+    pub(crate) fn filtered_name(self, host: &str, mesh: &str) -> Option<String> {
+        let is_name = host.parse::<IpAddr>().is_err() && !is_local_host(host);
+        (is_name && !self.allows(Capability::LocalAddresses)).then(|| filtered_name(host, mesh))
+    }
 }
 
 impl Proxy {
@@ -45,6 +85,17 @@ impl Proxy {
             system_roots: None,
             node_address: None,
             patches: PatchStatus::default(),
+            rejected: RejectedServices::default(),
+            host: HostPolicy::UNRESTRICTED,
+        }
+    }
+
+    /// Takes in Envoy's responses to the configuration with this `state`. Returns whether the proxy must
+    /// be configured again, without something that Envoy has rejected.
+    pub fn update(&mut self, state: &PlanState, session: &Session) -> bool {
+        match self.kind {
+            ProxyKind::Sidecar | ProxyKind::Ingress => self.patches.update(state, session),
+            ProxyKind::Egress => self.rejected.update(state, session),
         }
     }
 }
@@ -102,11 +153,25 @@ pub struct Problem {
     /// The resource that causes the problem.
     pub key: Key,
     pub message: String,
+    pub impact: Impact,
+}
+
+/// How much of a resource a [`Problem`] affects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Impact {
+    /// The resource is in effect, but something that it refers to is missing or unsuitable.
+    Degraded,
+    /// The resource is not in effect as written.
+    Skipped,
 }
 
 impl Problem {
     pub(crate) fn new(key: &Key, message: impl Into<String>) -> Self {
-        Self { key: key.clone(), message: message.into() }
+        Self { key: key.clone(), message: message.into(), impact: Impact::Degraded }
+    }
+
+    pub(crate) fn skipped(key: &Key, message: impl Into<String>) -> Self {
+        Self { impact: Impact::Skipped, ..Self::new(key, message) }
     }
 }
 

@@ -4492,7 +4492,7 @@ spec:
                                   description: Defaults to 1024.
                                 maxRingSize:
                                   x-kubernetes-preserve-unknown-fields: true
-                                  description: Defaults to 8388608.
+                                  description: Defaults to 8388608, and in a producer policy to four times minRingSize.
                                 hashPolicies:
                                   type: array
                                   items:

@@ -56,4 +56,11 @@ app.kubernetes.io/name: higuma, app.kubernetes.io/component: {{ . }}
             {{- with .Values.controlPlane.kdsGlobalAddress }}
             - {name: HIGUMA_GLOBAL, value: {{ toJson . }}}
             {{- end }}
+            {{- with .Values.controlPlane.systemNamespaces }}
+            - {name: HIGUMA_SYSTEM_NAMESPACES, value: {{ join "," . | toJson }}}
+            {{- end }}
+            - {name: HIGUMA_NAMESPACE_CAPABILITIES, value: {{ or (join "," .Values.controlPlane.namespaceCapabilities) "none" | toJson }}}
+            {{- with .Values.controlPlane.quotas }}
+            - {name: HIGUMA_QUOTA, value: {{ join "," . | toJson }}}
+            {{- end }}
 {{- end -}}

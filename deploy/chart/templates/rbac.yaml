@@ -11,7 +11,7 @@ rules:
   - {apiGroups: [kuma.io], resources: ["*/status"], verbs: [patch]}
   # Its UID identifies the cluster.
   - {apiGroups: [""], resources: [namespaces], resourceNames: [kube-system], verbs: [get]}
-  - {nonResourceURLs: [/openid/v1/jwks], verbs: [get]}
+  - {nonResourceURLs: [/.well-known/openid-configuration, /openid/v1/jwks], verbs: [get]}
   {{- if not $isGlobal }}
   - {apiGroups: [""], resources: [namespaces, pods, services], verbs: [list, watch]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}

@@ -57,6 +57,7 @@ impl ReceivedReport {
             // Older nodes and clients know only these fields.
             report.pending = report.rejected.clone();
             (report.version, report.connected_version) = (0, 0);
+            report.mesh_versions.clear();
         }
         self
     }

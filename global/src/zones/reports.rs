@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use higuma_api::progress::{Laggard, Notice, ReplicaProgress, ZoneProgress};
+use higuma_api::progress::{
+    Laggard, MeshVersions, Notice, ReplicaProgress, SkippedResource, ZoneProgress,
+};
 use higuma_api::query::{Query, Reply};
 use higuma_kds::ZoneQueries;
 use higuma_kds::batch::parse_cluster;
-use higuma_kds::inbox::{CredentialNotice, ZoneReport};
+use higuma_kds::inbox::{CredentialNotice, Skipped, ZoneReport};
 use higuma_kds::wire::Direction;
 use higuma_model::{Key, Kind, Snapshot};
 use higuma_rest::expiry::Credentials;
@@ -103,6 +105,10 @@ impl Reports {
     }
 }
 
+fn to_api(Skipped { r#type, mesh, name, zone, namespace, reason, .. }: Skipped) -> SkippedResource {
+    SkippedResource { r#type, mesh, name, zone, namespace, reason }
+}
+
 impl Progress for Reports {
     fn refresh(&self) -> BoxFuture<'_, ()> {
         async {
@@ -139,7 +145,12 @@ impl Progress for Reports {
             received: reported.effective_version(replica.received),
             in_sync: replica.in_sync,
         });
+        let mut mesh_versions = MeshVersions(report.mesh_versions.clone());
+        for version in mesh_versions.0.values_mut() {
+            *version = reported.effective_version(*version);
+        }
         Some(ZoneProgress {
+            mesh_versions,
             // Older zones report only `version`.
             connected_version: reported.effective_version(report.connected_version).max(lowest),
             local_version: None,
@@ -153,6 +164,7 @@ impl Progress for Reports {
             proxies: reported.report.proxies,
             behind: reported.report.behind,
             laggards: laggards.collect(),
+            skipped: report.skipped.iter().cloned().map(to_api).collect(),
             age_ms: reported.age_ms(),
             up_to_date: lowest >= snapshot.version(),
             fenced: None,

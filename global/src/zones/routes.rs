@@ -15,7 +15,7 @@ use std::time::Duration;
 use higuma_kds::batch::parse_cluster;
 use higuma_model::spec::ZoneInsight;
 use higuma_model::{
-    Admission, ClusterVersion, Key, Kind, Loopback, Rejection, Resource, Role, Snapshot, Timestamp,
+    Admission, ClusterVersion, Key, Kind, Rejection, Resource, Role, Snapshot, Timestamp,
     ZoneRevocations, owned_by,
 };
 use higuma_rest::{Action, Api, ApiError, IdempotencyKey};
@@ -322,10 +322,7 @@ async fn replace(
     let snapshot = read.map_err(|error| (action, error))?;
     if !snapshot.is_replaced(&zone, store) {
         let (id, now) = request_id(&snapshot);
-        let role = &Role::Global;
-        let (strict, disable_mtls, loopback) = (true, false, Loopback::Denied);
-        let admission =
-            Admission { snapshot: &snapshot, role, id, now, strict, disable_mtls, loopback };
+        let admission = Admission::new(&snapshot, &Role::Global, id, now);
         let admitted = admission.replace_store(&zone, store);
         let admitted = admitted.map_err(|reason| ApiError::rejected(action, reason))?;
         if let Some(transaction) = &admitted.transaction {

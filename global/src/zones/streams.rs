@@ -6,7 +6,7 @@ use std::sync::Arc;
 use higuma_kds::batch::Verdict;
 use higuma_kds::inbox::{CompareTrigger, Flow, StreamEvent, Verified, ZoneEvent};
 use higuma_kds::{ComparisonResult, StreamState};
-use higuma_model::{Kind, Timestamp};
+use higuma_model::{Snapshot, Timestamp};
 use higuma_store::NodeId;
 use tokio::sync::watch;
 
@@ -42,10 +42,9 @@ pub(super) struct Receipt {
 }
 
 /// Names the first rejected resource and counts the others.
-fn describe(verdicts: &[Verdict]) -> Option<String> {
-    // Ingresses belong to other zones, which must not be able to block this zone's progress.
-    let blocking: Vec<_> =
-        verdicts.iter().filter(|item| item.r#type != Kind::ZoneIngress.name()).collect();
+fn describe(verdicts: &[Verdict], snapshot: &Snapshot) -> Option<String> {
+    // Another zone must not be able to block this zone's progress.
+    let blocking: Vec<_> = verdicts.iter().filter(|item| !item.is_of_zone(snapshot)).collect();
     let (Verdict { r#type: kind, mesh, name, reason, .. }, others) = blocking.split_first()?;
     let mesh = if mesh.is_empty() { String::new() } else { format!(" in mesh {mesh}") };
     let more =
@@ -102,7 +101,7 @@ impl Streams {
     }
 
     /// Applies a stream event. Returns `true` if the zone's last stream on this node closed.
-    pub(super) fn observe(&self, event: ZoneEvent) -> bool {
+    pub(super) fn observe(&self, event: ZoneEvent, snapshot: &Snapshot) -> bool {
         let ZoneEvent { zone, flow, stream, kind } = event;
         if let StreamEvent::State(state) = &kind {
             self.update_fence(&zone, stream, state);
@@ -135,7 +134,7 @@ impl Streams {
             }
             StreamEvent::Rejected(verdicts) => {
                 self.update_silently(&zone, stream, |stream| {
-                    stream.receipt.rejected = describe(&verdicts)
+                    stream.receipt.rejected = describe(&verdicts, snapshot)
                 });
                 return false;
             }

@@ -93,7 +93,8 @@ impl Global {
             role: Role::Global,
             authority: Arc::new(BuiltinAuthority),
             progress: Arc::new(registry.reports.clone()),
-            quota: DEFAULT_QUOTA_BYTES,
+            quotas: Arc::default(),
+            safe_mode: false,
             loopback: Loopback::Denied,
             localhost_is_admin: true,
             local_credential: None,
@@ -496,7 +497,7 @@ async fn ignores_reports_of_unknown_or_disconnected_zones() {
         let events = [StreamEvent::Opened(new_zone_hello(zone)), StreamEvent::Acknowledged(1)];
         for kind in events.into_iter().chain((!is_open).then_some(StreamEvent::Closed)) {
             let event = ZoneEvent { zone: zone.into(), flow: Flow::ToZone, stream: 1, kind };
-            global.registry.streams.observe(event);
+            global.registry.streams.observe(event, &global.store.snapshot());
         }
         let (zone, cluster_id) = (zone.to_owned(), cluster_id.clone());
         let report = ZoneReport { zone: zone.clone(), cluster_id, received, ..Default::default() };

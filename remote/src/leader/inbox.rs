@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use higuma_kds::batch::Batch;
+use higuma_kds::batch::{Batch, Verdict};
 use higuma_kds::inbox::{ClientInbox, Inbox, InboxError};
 use higuma_model::spec::DataplaneInsight;
 use higuma_model::{Adoption, Draft, Operation, Resource, Role, ZoneRevocations, rfc3339};
@@ -64,6 +64,10 @@ impl Inbox for ZoneInbox {
 
 #[tonic::async_trait]
 impl ClientInbox for ZoneInbox {
+    fn set_rejected_by_global(&self, verdicts: &[Verdict]) {
+        self.0.rejected.send_if_modified(|rejected| rejected.set_by_global(verdicts));
+    }
+
     async fn answer(&self, query: Vec<u8>) -> Vec<u8> {
         crate::query::answer_global(&self.0, &query).await
     }

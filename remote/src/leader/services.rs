@@ -10,9 +10,6 @@ use tokio::time::Instant;
 use super::vips::RETENTION;
 use crate::replica::registrar::plan::Planner;
 
-/// Maximum number of MeshServices that a zone generates in a mesh. Every other zone stores them.
-const MAX_GENERATED: usize = 10_000;
-
 /// The time at which each generated MeshService became unused.
 pub(crate) type UnusedServices = BTreeMap<Key, Instant>;
 
@@ -23,7 +20,7 @@ impl Planner<'_> {
             return None;
         }
         let (now, previous) = (self.context.now, std::mem::take(&mut self.state.unused_services));
-        let (mut counts, mut omitted) = (BTreeMap::new(), 0);
+        let mut exceeded = None;
         for (key, update) in world.service_updates() {
             let stored = self.snapshot.get(&key);
             let has_mesh = self.snapshot.get(&Key::mesh_resource(key.mesh())).is_some();
@@ -47,23 +44,19 @@ impl Planner<'_> {
                     continue;
                 }
             };
-            if stored.is_none() {
-                let count = counts.entry(key.mesh().to_owned());
-                let count = count.or_insert_with(|| world.own_services(key.mesh()));
-                *count += 1;
-                let growth = self.snapshot.growth(self.context.quota, self.growth, from_ref(&put));
-                let Some(growth) = growth.ok().filter(|_| *count <= MAX_GENERATED) else {
-                    omitted += 1;
-                    continue;
-                };
-                self.growth += growth;
+            if stored.is_none()
+                && let Err(error) =
+                    self.snapshot.charge(self.context.quotas, &self.role.owner(), from_ref(&put))
+            {
+                exceeded = Some(error);
+                continue;
             }
             self.require_unchanged(key);
             self.plan.operations.push(put);
         }
-        if !std::mem::replace(&mut self.state.omits_services, omitted > 0) && omitted > 0 {
-            let max = MAX_GENERATED;
-            tracing::warn!(omitted, max, "MeshServices exceed the limit or quota; not generated");
+        let was_exceeded = std::mem::replace(&mut self.state.omits_services, exceeded.is_some());
+        if let Some(error) = exceeded.filter(|_| !was_exceeded) {
+            tracing::warn!(%error, "some MeshServices are not generated");
         }
         self.state.unused_services.values().min().map(|since| *since + RETENTION)
     }

@@ -17,6 +17,10 @@ use crate::replica::registrar::plan::Planner;
 /// redeployed service keeps its host names.
 pub(super) const RETENTION: Duration = Duration::from_secs(3600);
 
+/// Maximum number of unclaimed names that a mesh retains. Its transparent proxies hold a listener for
+/// each, and no quota covers them.
+const MAX_RETAINED: usize = 1024;
+
 /// The VIPs and the generated host names that an allocation ran on.
 pub(crate) type AllocationInputs = (OrdMap<Arc<str>, Arc<Vip>>, OrdSet<HostClaim>, Templates);
 
@@ -33,8 +37,21 @@ impl UnclaimedNames {
         now: Instant,
     ) -> (Changes, Option<Instant>) {
         let previous = std::mem::take(&mut self.0);
+        let mut retained = BTreeMap::<String, usize>::new();
+        for (_, mesh) in previous.keys() {
+            *retained.entry(mesh.clone()).or_default() += 1;
+        }
+
         let changes = changes(world.vips(), claims, |name, mesh| {
             let name = (name.to_owned(), mesh.to_owned());
+            if !previous.contains_key(&name) {
+                let count = retained.entry(mesh.to_owned()).or_default();
+                if *count >= MAX_RETAINED {
+                    return false;
+                }
+                *count += 1;
+            }
+
             let since = previous.get(&name).copied().unwrap_or(now);
             self.0.insert(name, since);
             now < since + RETENTION

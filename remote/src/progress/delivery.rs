@@ -1,14 +1,16 @@
 //! Zone-wide delivery status. The store lists the proxies that must confirm a change. A proxy that
 //! no responding replica accounts for is silent.
 
+use higuma_api::progress::MeshVersions;
 use higuma_kds::inbox::{Laggard, Replica, ZoneReport};
 use higuma_model::spec::{MtlsProgress, Presence};
 use higuma_model::{Key, Kind, Role};
 use higuma_store::NodeId;
 
-use super::{MAX_LAGGARDS, merge_reports, report};
+use super::{MAX_LAGGARDS, merge_reports, report, skipped};
 use crate::replica::acks::Proxies;
 use crate::replica::peers::{PeerStatus, Peers};
+use crate::start::SAFE_MODE;
 use crate::view::View;
 use crate::zone::Zone;
 
@@ -16,8 +18,10 @@ const SILENT: &str = "not connected to the control plane, so its configuration i
 
 pub(crate) struct Delivery {
     pub(super) report: ZoneReport,
-    /// The version of the zone's store that all connected proxies have confirmed.
-    pub(super) local_version: u64,
+    /// The versions of the zone's store that the connected proxies have confirmed.
+    pub(super) connected: MeshVersions,
+    /// The same, but 0 for a mesh with a silent proxy or a pending change.
+    pub(super) in_effect: MeshVersions,
     silent: Vec<Key>,
 }
 
@@ -27,7 +31,21 @@ impl Delivery {
         let peers = zone.replicas.as_ref().map(|replicas| replicas.view().peers);
         let peers = peers.unwrap_or_default();
         let mut delivery = Self::new(&zone.role, &view, &zone.acks.proxies(), &peers);
+        let rejects_any = !zone.rejected.borrow().is_empty();
         zone.rejected.borrow().limit(&mut delivery.report);
+        if zone.safe_mode {
+            SAFE_MODE.clone_into(&mut delivery.report.pending);
+        }
+        if rejects_any || zone.safe_mode {
+            delivery.hold_back(MeshVersions::ALL);
+        }
+
+        let everywhere = Vec::from_iter(view.world.skipped());
+        let mut all = skipped::describe(&zone.role, &view.snapshot, &everywhere);
+        all.append(&mut delivery.report.skipped);
+        all.extend(zone.rejected.borrow().by_global(&zone.name, &view.snapshot));
+        delivery.report.skipped = skipped::select(all);
+
         let received = delivery.report.received;
         let members = zone.store.members().into_keys().map(|id| match id == zone.store.node() {
             true => Replica { id, silent: false, received, in_sync: true },
@@ -41,41 +59,65 @@ impl Delivery {
         let peers: Vec<&PeerStatus> =
             peers.keys().filter_map(|id| responding(peers, *id)).collect();
         let own = report(role, &view.snapshot, proxies);
-        let mut report =
-            merge_reports(own, peers.iter().filter_map(|status| status.report.clone()));
+        let report = merge_reports(own, peers.iter().filter_map(|status| status.report.clone()));
+
         let serving = peers
             .iter()
             .filter(|status| status.report.as_ref().is_some_and(|report| report.proxies > 0));
-        let local_version =
-            serving.map(|status| status.min_applied).fold(proxies.min_applied(), u64::min);
+        let mut connected = proxies.mesh_versions(|versions| versions.local);
+        for status in serving {
+            match status.mesh_versions.is_empty() {
+                true => connected.lower(MeshVersions::ALL, status.min_applied),
+                false => connected.merge(&MeshVersions(status.mesh_versions.clone())),
+            }
+        }
+
         let silent = view.proxy_index.registered.iter().filter(|(key, fingerprint)| {
             !proxies.connected.contains(fingerprint)
                 && !peers.iter().any(|status| covers(status, view, key, **fingerprint))
         });
         let silent: Vec<Key> = silent.map(|(key, _)| key.clone()).collect();
 
+        let in_transition = meshes_in_transition(view, &connected);
+        let mut delivery =
+            Self { report, in_effect: connected.clone(), connected, silent: Vec::new() };
+        for mesh in in_transition.iter().copied().chain(silent.iter().map(Key::mesh)) {
+            delivery.hold_back(mesh);
+        }
+
         // The Mesh may have changed again since the transition began, so no version is known to precede it.
-        if let Some(mesh) = mesh_in_transition(view, local_version) {
+        let report = &mut delivery.report;
+        if let Some(mesh) = in_transition.first() {
             report.pending = format!("the mTLS settings of mesh {mesh} are still being rolled out");
             report.version = 0;
         }
         report.connected_version = report.version;
         if !silent.is_empty() {
             report.version = 0;
-            add_silent(&mut report, &silent);
+            add_silent(report, &silent);
         }
         let removed = view.proxy_index.removed.iter().map(|key| match key.mesh() {
             "" => key.name().to_owned(),
             mesh => format!("{} of mesh {mesh}", key.name()),
         });
         report.removed = removed.collect();
-        Self { report, local_version, silent }
+        Self { silent, ..delivery }
+    }
+
+    /// Records that no version is known to be in effect in `mesh`.
+    fn hold_back(&mut self, mesh: &str) {
+        self.in_effect.lower(mesh, 0);
+
+        let mut reported = MeshVersions(std::mem::take(&mut self.report.mesh_versions));
+        reported.lower(mesh, 0);
+        self.report.mesh_versions = reported.0;
     }
 
     /// Returns whether every registered proxy of a mesh has confirmed a version of the zone's
     /// store.
     pub(crate) fn is_confirmed(&self, mesh: &str, local_version: u64) -> bool {
-        self.local_version >= local_version && self.silent.iter().all(|key| key.mesh() != mesh)
+        self.connected.get(mesh) >= local_version
+            && self.silent.iter().all(|key| key.mesh() != mesh)
     }
 }
 
@@ -108,17 +150,22 @@ fn covers(status: &PeerStatus, view: &View, key: &Key, fingerprint: u64) -> bool
     presence.is_some_and(|presence| presence.control_plane == status.instance)
 }
 
-/// Finds a mesh that has an mTLS step left, or whose last step is newer than the `confirmed` local
-/// version.
-fn mesh_in_transition(view: &View, confirmed: u64) -> Option<&str> {
+/// Returns the meshes that have an mTLS step left, or whose last step is newer than their `confirmed`
+/// local version.
+fn meshes_in_transition<'a>(view: &'a View, confirmed: &MeshVersions) -> Vec<&'a str> {
     // The first record of a mesh only stores what its proxies already do.
     let is_recorded = |mesh: &&str| view.snapshot.get(&MtlsProgress::key(mesh)).is_some();
-    let unfinished = view.world.mtls_steps().map(|(mesh, _)| &**mesh).find(is_recorded);
-    // At 0, a proxy is waiting for its first configuration, which already holds the version back.
-    let mut steps =
-        view.snapshot.of_kind(Kind::MtlsProgress).filter(|step| step.created != step.modified);
-    let unconfirmed = steps.find(|step| confirmed > 0 && step.modified_at > confirmed);
-    unfinished.or_else(|| unconfirmed.map(|step| step.key.mesh()))
+    let unfinished = view.world.mtls_steps().map(|(mesh, _)| &**mesh).filter(is_recorded);
+    let mut meshes = Vec::from_iter(unfinished);
+
+    for step in view.snapshot.of_kind(Kind::MtlsProgress) {
+        // At 0, a proxy is waiting for its first configuration, which already holds the version back.
+        let confirmed = confirmed.get(step.key.mesh());
+        if step.created != step.modified && confirmed > 0 && step.modified_at > confirmed {
+            meshes.push(step.key.mesh());
+        }
+    }
+    meshes
 }
 
 /// Lists silent proxies after the late ones. Each group can use at least half of the list.

@@ -1,10 +1,10 @@
-//! Resources from the global that the zone could not accept. They have not been delivered.
+//! Resources that one end of the sync could not accept. They have not been delivered.
 
 use std::collections::BTreeMap;
 
-use higuma_kds::batch::Batch;
-use higuma_kds::inbox::ZoneReport;
-use higuma_model::{ClusterId, Kind};
+use higuma_kds::batch::{Batch, Verdict};
+use higuma_kds::inbox::{Skipped, ZoneReport};
+use higuma_model::{Author, ClusterId, Key, Kind, Snapshot, unhashed_name};
 
 /// One rejection blocks the reported version. The others identify the next cause.
 const MAX_REJECTED: usize = 4096;
@@ -15,6 +15,8 @@ pub(crate) struct Rejected {
     cluster: Option<ClusterId>,
     /// The global's version and the reason, by kind, mesh and name.
     resources: BTreeMap<[String; 3], (u64, String)>,
+    /// The zone's own resources that the global rejects.
+    own: Vec<Verdict>,
 }
 
 impl Rejected {
@@ -25,9 +27,12 @@ impl Rejected {
         for key in batch.upserts.iter().map(|resource| &resource.key).chain(&batch.removed) {
             self.resources.remove(&[key.kind().name(), key.mesh(), key.name()].map(str::to_owned));
         }
-        // Ingresses belong to other zones, which must not be able to block this zone's progress.
-        let own =
-            batch.rejected.iter().filter(|rejection| rejection.r#type != Kind::ZoneIngress.name());
+        // Ingresses and MeshServices belong to other zones, which must not be able to block this
+        // zone's progress.
+        let is_of_zone = |rejection: &Verdict| {
+            rejection.r#type.parse::<Kind>().is_ok_and(|kind| kind.info().author == Author::Zone)
+        };
+        let own = batch.rejected.iter().filter(|rejection| !is_of_zone(rejection));
         for rejection in own.take(MAX_REJECTED - self.resources.len()) {
             let key = [&rejection.r#type, &rejection.mesh, &rejection.name].map(String::clone);
             let version = rejection.version.parse().unwrap_or_default();
@@ -37,6 +42,39 @@ impl Rejected {
                 .1
                 .clone_from(&rejection.reason);
         }
+    }
+
+    /// Returns whether the zone has accepted everything that the global sent.
+    pub(super) fn is_empty(&self) -> bool {
+        self.resources.is_empty()
+    }
+
+    /// Replaces the global's rejections. Returns whether they have changed.
+    pub(crate) fn set_by_global(&mut self, verdicts: &[Verdict]) -> bool {
+        let has_changed = self.own != verdicts;
+        if has_changed {
+            self.own = verdicts.to_vec();
+        }
+        has_changed
+    }
+
+    /// Describes the resources of `zone` that the global rejects, so that other zones lack them.
+    pub(super) fn by_global(&self, zone: &str, snapshot: &Snapshot) -> Vec<Skipped> {
+        let describe = |verdict: &Verdict| {
+            let name = unhashed_name(&verdict.name).unwrap_or(&verdict.name);
+            let key = verdict.r#type.parse().map(|kind| Key::new(kind, &verdict.mesh, name));
+            let stored = key.ok().and_then(|key| snapshot.get(&key));
+            Skipped {
+                r#type: verdict.r#type.clone(),
+                mesh: verdict.mesh.clone(),
+                name: name.to_owned(),
+                zone: zone.to_owned(),
+                namespace: stored.and_then(|it| it.tenant_namespace()).unwrap_or("").to_owned(),
+                reason: format!("the global control plane rejects it: {}", verdict.reason),
+                modified_at: stored.map_or(0, |stored| stored.modified_at),
+            }
+        };
+        self.own.iter().map(describe).collect()
     }
 
     /// Holds the reported version below the oldest rejected change.

@@ -7,6 +7,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use higuma_api::progress::MeshVersions;
+use higuma_kds::inbox::Skipped;
 use higuma_model::Key;
 use higuma_xds::Versions;
 use tokio::sync::watch;
@@ -14,7 +16,7 @@ use tokio::sync::watch;
 use crate::replica::proxy_index::fingerprint;
 
 /// Acknowledgment state of one proxy.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct AckState {
     pub(crate) stream: u64,
     /// The latest fully applied versions; `None` before the first configuration.
@@ -23,6 +25,8 @@ pub(crate) struct AckState {
     target: Versions,
     /// NACKs, and parts omitted from the configuration.
     pub(crate) faults: Arc<[String]>,
+    /// The resources that are skipped for this proxy. Each is also a fault.
+    pub(crate) skipped: Arc<[Skipped]>,
 }
 
 impl AckState {
@@ -95,6 +99,16 @@ impl Proxies {
         behind.min().unwrap_or(self.dispatched.local)
     }
 
+    /// Returns the highest version that the proxies of each mesh have applied, of the store that
+    /// `select` chooses.
+    pub(crate) fn mesh_versions(&self, select: impl Fn(Versions) -> u64) -> MeshVersions {
+        let mut versions = MeshVersions::new(select(self.dispatched));
+        for (key, proxy) in self.behind() {
+            versions.lower(key.mesh(), proxy.applied.map_or(0, &select));
+        }
+        versions
+    }
+
     /// Returns whether all proxies other than `except` have applied version `local`.
     pub(crate) fn all_applied(&self, local: u64, except: &Key) -> bool {
         let applied =
@@ -151,18 +165,22 @@ impl Acks {
         stream: u64,
         applied: Option<Versions>,
         faults: &Arc<[String]>,
+        skipped: &Arc<[Skipped]>,
     ) {
         let mut proxies = self.proxies();
         let previous = proxies.by_key.get(key).filter(|previous| previous.stream == stream);
         // The stream is not notified of versions that do not affect it.
         let applied = later(previous.and_then(|previous| previous.applied), applied);
-        if previous
-            .is_some_and(|previous| previous.applied == applied && previous.faults == *faults)
-        {
+        if previous.is_some_and(|previous| {
+            previous.applied == applied
+                && previous.faults == *faults
+                && previous.skipped == *skipped
+        }) {
             return;
         }
         let target = previous.map_or(proxies.dispatched, |previous| previous.target);
-        let proxy = AckState { stream, applied, target, faults: faults.clone() };
+        let proxy =
+            AckState { stream, applied, target, faults: faults.clone(), skipped: skipped.clone() };
         proxies.put(key, proxy);
         drop(proxies);
         self.changed.send_replace(());
@@ -209,16 +227,16 @@ mod tests {
         };
         acks.dispatch([], at(3));
         for key in [&a, &b] {
-            acks.record(key, 1, None, &Arc::default());
+            acks.record(key, 1, None, &Arc::default(), &Arc::default());
             assert_eq!(applied(key), None);
-            acks.record(key, 1, Some(at(3)), &Arc::default());
+            acks.record(key, 1, Some(at(3)), &Arc::default(), &Arc::default());
         }
         acks.dispatch([&a], at(7));
         assert_eq!((applied(&a), applied(&b)), (Some(3), Some(7)));
         assert!(!acks.proxies().all_applied(7, &b) && acks.proxies().all_applied(7, &a));
         assert!(acks.proxies().all_applied(3, &b), "version 3 is already applied");
         assert!(!acks.proxies().all_applied(8, &a), "version 8 is not dispatched yet");
-        acks.record(&a, 1, Some(at(7)), &Arc::default());
+        acks.record(&a, 1, Some(at(7)), &Arc::default(), &Arc::default());
         assert!(acks.proxies().all_applied(7, &b));
         acks.remove(&a, 2);
         assert_eq!(acks.proxies().len(), 2, "closing another stream has no effect");

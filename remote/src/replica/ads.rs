@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryResponse;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
+use higuma_model::capability::CAPABILITIES_HEADER;
 use higuma_model::printable;
 use higuma_serve::LogRateLimiter;
 use higuma_serve::axum::Router;
 use higuma_serve::axum::body::{Body, Bytes};
 use higuma_serve::axum::extract::Request;
 use higuma_serve::axum::http::header::CONTENT_TYPE;
-use higuma_serve::axum::http::{HeaderMap, Response};
+use higuma_serve::axum::http::{HeaderMap, HeaderValue, Response};
 use higuma_serve::axum::middleware::map_response_with_state;
 use higuma_serve::axum::routing::post;
 use http_body::Frame;
@@ -48,6 +49,7 @@ pub(crate) fn router(zone: Arc<Zone>) -> Router {
         let frames = frames(responses(zone.clone(), log_limiter.clone(), inbound, auth));
         let mut response = Response::new(Body::new(StreamBody::new(frames)));
         response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+        response.headers_mut().insert(CAPABILITIES_HEADER, HeaderValue::from_static("enforced"));
         response
     };
     let unsupported =

@@ -204,6 +204,8 @@ fn trust(snapshot: &Snapshot, mesh: &str, mtls: &MtlsProgress) -> (Arc<[u8]>, Ar
     };
     let others =
         snapshot.in_mesh(Kind::MeshTrust, mesh).filter_map(|it| it.decode::<MeshTrust>().ok());
+    let others = others
+        .filter(|trust| !snapshot.identities(mesh).is_own_trust_domain(mesh, &trust.trust_domain));
     let cas =
         own(ca_certificate_key).chain(others.map(|trust| trust.anchors().into_bytes().into()));
     (concat_pems(cas.collect()), concat_pems(own(ca_revocations_key).collect()))

@@ -4,12 +4,14 @@ use std::net::SocketAddr;
 
 use envoy_types::pb::envoy::config::core::v3::Node;
 use envoy_types::pb::google::protobuf::value::Kind as ValueKind;
-use higuma_model::{Admission, ApplyRejection, Document, Key, Rejection, RequestId, UniqueKeys};
-use higuma_xds::Proxy;
+use higuma_model::{
+    Admission, Capabilities, Document, Key, Principal, QuotaExceeded, Rejection, RequestId,
+    UniqueKeys,
+};
+use higuma_xds::{HostPolicy, Proxy};
 use tonic::Status;
 
 use crate::replica::connected::check_instance;
-use crate::replica::quota;
 use crate::zone::{Zone, now, random};
 
 /// Node metadata keys set by the bootstrap: the proxy's document and its agent's instance ID.
@@ -25,6 +27,8 @@ pub(crate) const ACCESS_LOGS_KEY: &str = "higuma.access-logs";
 /// The file with the CAs that the proxy's host trusts, and the address of its Kubernetes node.
 pub(crate) const SYSTEM_ROOTS_KEY: &str = "higuma.system-roots";
 pub(crate) const NODE_ADDRESS_KEY: &str = "higuma.node-address";
+/// What the operator of the proxy's host lets policies do. Older agents do not send it.
+const CAPABILITIES_KEY: &str = "higuma.capabilities";
 
 /// No policy can have a longer path.
 pub(super) const MAX_LOG_PATH_BYTES: usize = 1024;
@@ -65,7 +69,7 @@ pub(crate) enum AdmissionError {
     #[error(transparent)]
     Rejected(#[from] Rejection),
     #[error("the zone cannot accept new proxies: {0}")]
-    Full(ApplyRejection),
+    Full(QuotaExceeded),
 }
 
 /// Checks a proxy's document against the state; the registrar writes it.
@@ -73,18 +77,17 @@ pub(crate) fn check_admission(zone: &Zone, document: &Document) -> Result<(), Ad
     let snapshot = zone.store.snapshot();
     let id = RequestId { at: now(), random: random() };
     let admission = Admission {
-        snapshot: &snapshot,
-        role: &zone.role,
-        id,
-        now: id.at,
+        principal: Principal::Proxy,
+        quotas: &zone.quotas,
         strict: false,
-        disable_mtls: false,
         loopback: zone.loopback,
+        ..Admission::new(&snapshot, &zone.role, id, id.at)
     };
-    let admitted = admission.register(document.clone())?;
-    let operations = admitted.transaction.map(|transaction| transaction.operations);
-    let growth = quota::growth(&snapshot, zone.quota, 0, &operations.unwrap_or_default());
-    growth.map(|_| ()).map_err(AdmissionError::Full)
+    match admission.register(document.clone()) {
+        Ok(_) => Ok(()),
+        Err(Rejection::QuotaExceeded(error)) => Err(AdmissionError::Full(error)),
+        Err(rejection) => Err(rejection.into()),
+    }
 }
 
 pub(crate) fn admit(zone: &Zone, document: &Document) -> Result<(), Status> {
@@ -105,7 +108,18 @@ pub(super) fn describe(node: &Node, key: Key, zone: &Zone) -> Proxy {
     let metrics =
         metadata_str(node, METRICS_KEY).and_then(|address| address.parse::<SocketAddr>().ok());
     let metrics = metrics.filter(|address| address.ip().is_loopback());
+
+    let host = match metadata_str(node, CAPABILITIES_KEY) {
+        Some(list) => {
+            // A newer agent may list capabilities that this release lacks.
+            let known = list.split(',').filter_map(|name| name.parse().ok());
+            let capabilities = known.fold(Capabilities::NONE, Capabilities::union);
+            HostPolicy { capabilities, loopback: zone.loopback }
+        }
+        None => HostPolicy::UNRESTRICTED,
+    };
     Proxy {
+        host,
         bind_outbounds,
         metrics,
         forwards_logs,

@@ -25,7 +25,6 @@ pub(crate) mod peers;
 pub(crate) mod pods;
 mod process;
 pub(crate) mod proxy_index;
-mod quota;
 pub(crate) mod registrar;
 pub(crate) mod revoked;
 mod stream;

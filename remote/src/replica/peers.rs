@@ -55,6 +55,9 @@ pub(crate) struct PeerStatus {
     /// A hash of its resources from the global. Older releases send neither this nor `connected`.
     #[prost(fixed64, optional, tag = "11")]
     pub(crate) received_digest: Option<u64>,
+    /// Like `min_applied`, for each mesh. Older releases send nothing.
+    #[prost(btree_map = "string, uint64", tag = "12")]
+    pub(crate) mesh_versions: BTreeMap<String, u64>,
 }
 
 /// The last known state of a peer.

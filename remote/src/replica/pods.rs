@@ -42,7 +42,8 @@ pub(crate) async fn watch(
     if args.kubernetes.pod_index.is_some() {
         tasks.spawn("members", stateful_set::replace_members(store.clone(), tasks.token()).map(Ok));
     }
-    let Some(placement) = args.kubernetes.placement(args.role(), &args.global) else {
+    let Some(placement) = args.kubernetes.placement(args.role(), &args.global, args.quotas())
+    else {
         return Ok(None);
     };
     let watcher = Watcher::new(placement).await?;

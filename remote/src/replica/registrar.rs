@@ -140,7 +140,7 @@ impl LeadershipWatch {
                 + START_GRACE,
             time: now(),
             instance: &zone.instance,
-            quota: zone.quota,
+            quotas: &zone.quotas,
             is_leader: leader_since.is_some(),
             replicas: zone.replicas.as_ref().map(Replicas::view),
         }

@@ -12,11 +12,13 @@ use std::time::Duration;
 use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
+use higuma_kds::inbox::Skipped;
 use higuma_model::{Key, Kind, Rejection};
 use higuma_xds::{Dependencies, PlanState, Proxy, Session, Versions, unwritable_log};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
+use crate::progress::skipped;
 use crate::replica::agents::Agent;
 use crate::replica::authn::{AuthnError, DataplaneAuth, RequestAuth};
 use crate::replica::connected::{ConnectedProxy, ConnectionGuard, RegisterError};
@@ -76,13 +78,14 @@ pub(crate) struct ProxyStream {
     starting: bool,
     /// The clock skew warning that was last reported.
     skew: Option<String>,
-    /// Whether Envoy's responses have changed the allowed patches or logs since the last plan.
+    /// Whether Envoy's responses have changed the allowed patches, logs or services since the last plan.
     needs_plan: bool,
     applied: Option<Versions>,
     /// A new certificate is withheld because of clock skew.
     withheld: bool,
     registration: Registration,
     faults: Arc<[String]>,
+    skipped: Arc<[Skipped]>,
     out: VecDeque<DeltaDiscoveryResponse>,
 }
 
@@ -153,6 +156,7 @@ impl ProxyStream {
             withheld: false,
             registration: Registration::Pending,
             faults: Arc::default(),
+            skipped: Arc::default(),
             out: VecDeque::new(),
         };
         stream.record_acks();
@@ -297,6 +301,8 @@ impl ProxyStream {
         self.verified = self.connection.verified().unwrap_or_else(|| self.verified.clone());
         self.zone.metrics.planned();
         let (configured, issue_errors) = self.configure(&view);
+        self.skipped =
+            skipped::describe(&self.zone.role, &view.snapshot, &configured.problems).into();
         let problems = configured.problems.iter().map(ToString::to_string);
         let problems = problems.chain(self.verified.problems().iter().cloned());
         let authn_error = self.authn_error.as_ref().map(|error| error.with_hint(&self.proxy.key));
@@ -332,7 +338,7 @@ impl ProxyStream {
 
     /// Publishes the proxy's acknowledged version and faults.
     fn record_acks(&mut self) {
-        if self.needs_plan || self.proxy.patches.update(&self.plan, &self.session) {
+        if self.needs_plan || self.proxy.update(&self.plan, &self.session) {
             self.needs_plan = true;
             return self.mailbox.plan();
         }
@@ -359,7 +365,7 @@ impl ProxyStream {
         if self.proxy.patches.is_settled(&self.plan) {
             self.applied = self.session.acked_version();
         }
-        self.zone.acks.record(key, stream, self.applied, &faults);
+        self.zone.acks.record(key, stream, self.applied, &faults, &self.skipped);
     }
 }
 

@@ -124,7 +124,7 @@ async fn measure_fanout(args: &Args, lab: &Lab, api: &Api) -> Result<Vec<Row>> {
     for value in 1..=args.changes.get() {
         latencies.push(time_until(write(api, 1, &value.to_string()).await?).await?);
     }
-    let cpu = cpu_time(pid)?.saturating_sub(before) / args.changes.get().into();
+    let cpu = cpu_time(pid)?.saturating_sub(before) / u32::from(args.changes.get());
     if let Some(result) = streams.try_join_next() {
         result?.context("zone stream failed")?;
     }

@@ -1,6 +1,7 @@
 //! Black-box benchmarks of the `higuma` binary. See `docs/benchmarks.md` for methods and results.
 
 mod dns;
+mod isolation;
 mod kds;
 mod kubernetes;
 mod lab;
@@ -52,6 +53,8 @@ enum Benchmark {
     Transparent(transparent::Args),
     /// Measure a zone on a real Kubernetes cluster (about 8 minutes, as root)
     Kubernetes(kubernetes::Args),
+    /// Measure what a zone and a namespace at their limits cost others (about 3 minutes, as root)
+    Isolation(isolation::Args),
     /// Measure mirroring with a fake Kuma (about 2 minutes)
     Migration(migration::Args),
 }
@@ -74,6 +77,9 @@ async fn main() -> Result<()> {
         }
         Benchmark::Migration(args) => {
             migration::run(&args, &mut report).await.map(|()| "migration")
+        }
+        Benchmark::Isolation(args) => {
+            isolation::run(&args, &mut report).await.map(|()| "isolation")
         }
         Benchmark::Dns(args) => dns::run(&args, &mut report).await.map(|()| "dns"),
         Benchmark::Traffic(args) => traffic::run(&args, &mut report).await.map(|()| "traffic"),

@@ -142,6 +142,7 @@ mod tests {
             "traffic",
             "transparent",
             "kubernetes",
+            "isolation",
         ] {
             let first = replace_results(document, name, "FIRST").unwrap();
             let second = replace_results(&first, name, "SECOND").unwrap();

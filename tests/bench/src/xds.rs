@@ -231,7 +231,7 @@ async fn unrelated_write_cpu(api: &Api, pid: u32, writes: u16) -> Result<Duratio
     for service in (0..writes).map(|number| format!("unused-{number}")) {
         api.put(&permission(MESH, "unused", &service, &service)).await?;
     }
-    Ok(cpu_time(pid)?.saturating_sub(before) / writes.into())
+    Ok(cpu_time(pid)?.saturating_sub(before) / u32::from(writes))
 }
 
 /// Repeatedly adds and removes a service instance. Returns the additions' p99 latency and the mean

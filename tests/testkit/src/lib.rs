@@ -6,6 +6,7 @@
 mod address;
 pub mod applications;
 mod envoy;
+pub mod specs;
 mod wait;
 
 pub use address::{free_addr, free_port, loopback};

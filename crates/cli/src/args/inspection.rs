@@ -12,6 +12,7 @@ use crate::output::Format;
 Examples:
   higuma inspect cluster   # leader and replication status
   higuma inspect zones -o json
+  higuma inspect quotas    # what each mesh, zone and namespace uses
   higuma inspect services
   higuma inspect dataplanes -m default
   higuma inspect dataplane web-1 --policies
@@ -27,7 +28,7 @@ and the policies that were skipped or overridden. Without --mesh, it uses the co
 --verify compares the zone's meshes and policies with those on the global control plane. It
 counts the resources that differ, lists the first ones, and resends all of them.")]
 pub(crate) struct InspectArgs {
-    /// cluster, zones, meshes, services, dataplanes, zoneingresses, zoneegresses, or a policy type
+    /// cluster, zones, meshes, quotas, services, dataplanes, zoneingresses, zoneegresses, or a policy type
     #[arg(value_parser = inspect_target)]
     pub(crate) target: InspectTarget,
     /// Show only the resource with this name
@@ -58,6 +59,7 @@ pub(crate) struct InspectArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InspectTarget {
     Cluster,
+    Quotas,
     Services,
     /// A Mesh, Zone, proxy or policy.
     Resources(Kind),
@@ -78,10 +80,11 @@ fn inspect_target(text: &str) -> Result<InspectTarget, &'static str> {
     };
     match (text, kind_argument::parse(text)) {
         ("cluster", _) => Ok(InspectTarget::Cluster),
+        ("quota" | "quotas", _) => Ok(InspectTarget::Quotas),
         ("service" | "services" | "svc", _) => Ok(InspectTarget::Services),
         (_, Ok(kind)) if is_supported(kind) => Ok(InspectTarget::Resources(kind)),
         _ => Err(
-            "use cluster, zones, meshes, services, dataplanes, zoneingresses, zoneegresses, or a policy type",
+            "use cluster, zones, meshes, quotas, services, dataplanes, zoneingresses, zoneegresses, or a policy type",
         ),
     }
 }

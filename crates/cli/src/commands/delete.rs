@@ -59,9 +59,7 @@ pub(crate) async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
                 describe_key(&key),
                 at_version(response.version)
             ))?;
-            args.waiting
-                .until_propagated(&session, response.version, key.kind() == Kind::Zone)
-                .await
+            args.waiting.until_propagated(&session, response.version, &[key]).await
         }
         Err(error) => Err(failure(&key, error)),
     }
@@ -90,7 +88,7 @@ async fn delete_manifests(session: &Session, args: &DeleteArgs) -> Result<(), Fa
     }
     let response = send(request.reason(args.audit.reason.clone()).idempotent()?).await?;
     print(transaction::lines(&response.body, None))?;
-    args.waiting.until_propagated(session, response.body["version"].as_u64(), false).await
+    args.waiting.until_propagated(session, response.body["version"].as_u64(), &[]).await
 }
 
 /// Returns the operation of a transaction that deletes `key`.

@@ -70,8 +70,9 @@ pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
         }
     }
     let printed = show(&plan, args);
-    let wrote_zone = plan.entries().any(|entry| entry.is_written() && entry.body["type"] == "Zone");
-    let propagated = args.waiting.until_propagated(&session, version, wrote_zone).await;
+    let written = plan.entries().filter(|entry| entry.is_written());
+    let changed: Vec<_> = written.filter_map(|entry| super::key_of(&entry.body)).collect();
+    let propagated = args.waiting.until_propagated(&session, version, &changed).await;
     match (plan.check_complete(), propagated) {
         (Err(incomplete), Err(wait_error)) => {
             Err(Failure::error(format!("{incomplete}\n{wait_error}")))

@@ -4,6 +4,7 @@ mod credentials;
 pub(super) mod insights;
 mod overview;
 mod policies;
+mod quotas;
 
 use higuma_api::query::RetainedResources;
 use higuma_model::{Key, Kind, Scope};
@@ -43,6 +44,7 @@ pub(crate) async fn inspect(args: &InspectArgs) -> Result<(), Failure> {
             credentials::warnings(&notices).for_each(output::note);
             cluster::show(&session.client, args.output).await
         }
+        (InspectTarget::Quotas, _) => quotas::show(&session.client, args).await,
         (InspectTarget::Services, _) => insights::services(&session, args).await,
         (InspectTarget::Resources(Kind::Mesh), _) => insights::meshes(&session, args).await,
         (InspectTarget::Resources(kind), _) if kind.info().policy.is_some() => {

@@ -159,6 +159,13 @@ fn at_version(version: Option<u64>) -> String {
     version.map_or_else(String::new, |version| format!(" (version {version})"))
 }
 
+/// Returns the key of a JSON object with a `type`, a `name` and possibly a `mesh`.
+fn key_of(object: &serde_json::Value) -> Option<higuma_model::Key> {
+    let kind = object["type"].as_str()?.parse().ok()?;
+    let mesh = object["mesh"].as_str().unwrap_or_default();
+    Some(higuma_model::Key::new(kind, mesh, object["name"].as_str()?))
+}
+
 /// Formats a key as `Mesh default` or `TrafficPermission allow-all in mesh default`.
 fn describe_key(key: &higuma_model::Key) -> String {
     match key.mesh() {

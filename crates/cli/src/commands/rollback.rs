@@ -72,7 +72,8 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
     };
     result["version"] = json!(version);
     report(&result, format!("rolled back {target} to version {to}{}", at_version(version)))?;
-    args.waiting.until_propagated(&session, version, edits.iter().any(is_zone)).await
+    let changed: Vec<_> = edits.iter().filter_map(super::key_of).collect();
+    args.waiting.until_propagated(&session, version, &changed).await
 }
 
 /// Removes the edits to synced copies from a diff, and returns the rest.
@@ -215,10 +216,6 @@ fn operations(edits: &[Value]) -> Vec<Value> {
 
 fn is_mesh(edit: &Value) -> bool {
     edit["type"] == Kind::Mesh.name()
-}
-
-fn is_zone(edit: &Value) -> bool {
-    edit["type"] == Kind::Zone.name()
 }
 
 fn is_deletion(edit: &Value) -> bool {

@@ -5,7 +5,8 @@ mod status;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use higuma_model::printable_lines;
+use higuma_api::progress::SkippedResource;
+use higuma_model::{Key, Kind, printable_lines};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
@@ -16,7 +17,7 @@ use crate::args::{WaitArgs, WaitFlags, WaitTarget};
 use crate::client::{CallError, Client, Request};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, note, print};
-use status::{Progress, State, Tracker, ZoneStatus};
+use status::{Progress, Scope, State, Tracker, ZoneStatus};
 
 /// Interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,7 +36,8 @@ pub(crate) async fn wait(args: &WaitArgs) -> Result<(), Failure> {
         let text = format!("version {version} does not exist yet; the latest is {latest}");
         return Err(Failure::error(text));
     }
-    let result = poll_until_settled(&client, (args.target, None), version, args.timeout).await?;
+    let result =
+        poll_until_settled(&client, Receivers::all(args.target), version, args.timeout).await?;
     match args.output {
         Format::Table => {}
         format => print(output::value(&result.to_json(), format)?)?,
@@ -48,6 +50,14 @@ pub(crate) async fn wait(args: &WaitArgs) -> Result<(), Failure> {
 async fn latest_version(client: &Client) -> Result<u64, Failure> {
     let version = client.send(&Request::get(&["zones"]).query("size", "1")).await?.version;
     version.ok_or_else(|| Failure::new(Exit::Unconfirmed, "the server did not report its version"))
+}
+
+/// Returns the current version, after a change was stored.
+async fn version_to_confirm(client: &Client) -> Result<u64, Failure> {
+    latest_version(client).await.map_err(|reason| {
+        let text = format!("the change is stored, but its delivery is unknown: {reason}");
+        Failure::new(Exit::Unconfirmed, text)
+    })
 }
 
 impl WaitFlags {
@@ -75,29 +85,32 @@ impl WaitFlags {
             );
             return Ok(());
         };
-        let version = latest_version(client).await.map_err(|reason| {
-            let text = format!("the change is stored, but its delivery is unknown: {reason}");
-            Failure::new(Exit::Unconfirmed, text)
-        })?;
-        note(poll_until_settled(client, (target, except), version, self.timeout).await?.summary()?);
+        let version = version_to_confirm(client).await?;
+        let receivers = Receivers { except_zone: except, ..Receivers::all(target) };
+        note(poll_until_settled(client, receivers, version, self.timeout).await?.summary()?);
         Ok(())
     }
 
-    /// With `--wait`, waits for the change at `version`. Writing a Zone also stores revocation
-    /// lists at later versions, so `wrote_zone` waits for those too.
+    /// With `--wait`, waits for the change at `version`, and fails if a zone skips one of the `changed`
+    /// resources.
     pub(super) async fn until_propagated(
         &self,
         session: &Session,
         version: Option<u64>,
-        wrote_zone: bool,
+        changed: &[Key],
     ) -> Result<(), Failure> {
         let (Some(target), Some(version)) = (self.wait, version) else { return Ok(()) };
-        if wrote_zone {
-            return self.until_current(&session.client).await;
-        }
-        let result =
-            poll_until_settled(&session.client, (target, None), version, self.timeout).await?;
-        note(result.summary()?);
+        // Writing a Zone also stores revocation lists, at later versions.
+        let version = match changed.iter().any(|key| key.kind() == Kind::Zone) {
+            true => version_to_confirm(&session.client).await?,
+            false => version,
+        };
+
+        let receivers = Receivers { scope: Scope::of(changed), ..Receivers::all(target) };
+        let result = poll_until_settled(&session.client, receivers, version, self.timeout).await?;
+        let summary = result.summary()?;
+        result.check_in_effect(changed)?;
+        note(summary);
         warn_about_mirrors(&session.client, NOT_IN_KUMA).await;
         Ok(())
     }
@@ -115,8 +128,8 @@ pub(super) async fn until_other_zones_apply(
     version: u64,
     timeout: Duration,
 ) -> Result<String, Failure> {
-    let result =
-        poll_until_settled(client, (WaitTarget::Proxies, Some(zone)), version, timeout).await?;
+    let receivers = Receivers { except_zone: Some(zone), ..Receivers::all(WaitTarget::Proxies) };
+    let result = poll_until_settled(client, receivers, version, timeout).await?;
     result.summary()?;
     Ok(result.caveats())
 }
@@ -135,17 +148,30 @@ async fn fetch_progress(client: &Client) -> Result<Progress, CallError> {
     Ok(serde_json::from_value(body).unwrap_or_default())
 }
 
-/// Polls until every zone other than `except` has the version, or the timeout expires.
+/// Who must confirm a change.
+struct Receivers<'a> {
+    target: WaitTarget,
+    scope: Scope,
+    except_zone: Option<&'a str>,
+}
+
+impl Receivers<'_> {
+    fn all(target: WaitTarget) -> Self {
+        Self { target, scope: Scope::AllMeshes, except_zone: None }
+    }
+}
+
+/// Polls until the receivers have the version, or the timeout expires.
 async fn poll_until_settled(
     client: &Client,
-    (target, except): (WaitTarget, Option<&str>),
+    Receivers { target, scope, except_zone }: Receivers<'_>,
     version: u64,
     timeout: Duration,
 ) -> Result<WaitResult, Failure> {
     let started = Instant::now();
     let (mut bars, mut last_seen) = (ProgressBars::new(), None);
     let mut last_error = "the control plane did not respond in time".to_owned();
-    let mut tracker = Tracker::default();
+    let mut tracker = Tracker::new(scope);
     while started.elapsed() < timeout {
         match tokio::time::timeout_at(started + timeout, fetch_progress(client)).await {
             Ok(Ok(progress)) if !progress.is_complete() => {
@@ -160,7 +186,7 @@ async fn poll_until_settled(
             }
             Ok(Ok(progress)) => {
                 let mut statuses = tracker.statuses(&progress, target, version);
-                statuses.retain(|status| Some(&*status.zone) != except);
+                statuses.retain(|status| Some(&*status.zone) != except_zone);
                 bars.show(&statuses);
                 let settled = statuses.iter().all(ZoneStatus::is_settled);
                 last_seen = Some(statuses);
@@ -227,7 +253,40 @@ impl WaitResult {
                 format!("version {version} reached all proxies: {proxies} in {zones}")
             }
         };
-        Ok(format!("{message} ({elapsed}){}", self.caveats()))
+        let skipped = self.describe_skipped(|_, _| true);
+        let warnings: String = skipped.iter().map(|line| format!("\nwarning: {line}")).collect();
+        Ok(format!("{message} ({elapsed}){}{warnings}", self.caveats()))
+    }
+
+    /// Fails with [`Exit::Lagging`] if a zone skips one of the `changed` resources.
+    fn check_in_effect(&self, changed: &[Key]) -> Result<(), Failure> {
+        let skipped = self.describe_skipped(|status, resource| {
+            changed.iter().any(|key| status.is_written_here(resource, key))
+        });
+        if skipped.is_empty() {
+            return Ok(());
+        }
+
+        let text = format!(
+            "version {} is applied, but not all of it is in effect:\n  {}",
+            self.version,
+            skipped.join("\n  ")
+        );
+        Err(Failure::new(Exit::Lagging, text))
+    }
+
+    fn describe_skipped(
+        &self,
+        is_included: impl Fn(&ZoneStatus, &SkippedResource) -> bool,
+    ) -> Vec<String> {
+        let mut lines = Vec::new();
+        for status in &self.statuses {
+            for resource in status.skipped.iter().filter(|it| is_included(status, it)) {
+                lines.push(format!("zone {} skips {resource}", status.zone));
+            }
+        }
+        lines.truncate(MAX_LISTED);
+        lines
     }
 
     /// Returns the caveats of a successful wait, one per line.

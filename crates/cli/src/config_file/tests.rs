@@ -72,6 +72,8 @@ fn non_default_value(flag: &Arg) -> String {
         "members" => "1=127.0.0.1:1",
         "drain-time" => "7s",
         "tag" => "a=b",
+        "quota" => "zone.services=1",
+        "capabilities" | "namespace-capabilities" => "code",
         "upstream" if value_names[0] == "SERVICE:PORT" => "a:1",
         "upstream" => "a=http://127.0.0.1:1",
         _ => "17",

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
+use higuma_model::Capabilities;
 use rustix::net::sockopt;
 use tokio::net::tcp::WriteHalf;
 use tokio::net::{TcpStream, lookup_host};
@@ -14,6 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Loss, Losses};
 use crate::bootstrap::{LogRateLimiter, failure_backoff};
+use crate::host::may_connect;
 
 /// About 10,000 lines in Envoy's default format.
 pub(super) const MAX_QUEUE_BYTES: usize = 2 << 20;
@@ -30,11 +32,12 @@ pub(super) struct Collector {
     /// partly written one from its start.
     queue: watch::Sender<BytesMut>,
     losses: Arc<Losses>,
+    capabilities: Capabilities,
 }
 
 impl Collector {
-    pub(super) fn new(address: &str, losses: Arc<Losses>) -> Self {
-        Self { address: address.to_owned(), queue: watch::Sender::default(), losses }
+    pub(super) fn new(address: &str, losses: Arc<Losses>, capabilities: Capabilities) -> Self {
+        Self { address: address.to_owned(), queue: watch::Sender::default(), losses, capabilities }
     }
 
     /// Queues `message` as a line, or drops it if the queue is full.
@@ -89,7 +92,13 @@ impl Collector {
     /// Connects to the first reachable address of the collector.
     async fn connect(&self) -> io::Result<TcpStream> {
         let mut result = Err(io::Error::other("the name has no addresses"));
+        let host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
         for address in timeout(CONNECT_TIMEOUT, lookup_host(&self.address)).await?? {
+            if !may_connect(self.capabilities, host.trim_matches(['[', ']']), address.ip()) {
+                let reason = "it has a local address; add local-addresses to --capabilities";
+                result = Err(io::Error::other(reason));
+                continue;
+            }
             let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
             result = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
             if result.is_ok() {

@@ -19,7 +19,11 @@ struct Forwarder {
 impl Forwarder {
     fn start() -> Self {
         let ((pipe, reader), losses) = (tokio::io::duplex(64 << 10), Arc::<Losses>::default());
-        let logs = AccessLogs([forward(reader, losses.clone())].into_iter().collect());
+        let logs = AccessLogs(
+            [forward(reader, losses.clone(), crate::host::DEFAULT_CAPABILITIES)]
+                .into_iter()
+                .collect(),
+        );
         Self { pipe, losses, logs }
     }
 

@@ -1,6 +1,7 @@
 //! Adapts the zone's bootstrap to the relay. The zone still describes a direct connection,
 //! including the token, because older agents pass its bootstrap to Envoy unchanged.
 
+use std::net::SocketAddr;
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -13,6 +14,7 @@ use crate::AdminAddress;
 const RECONNECT_BASE: &str = "0.100s";
 const RECONNECT_MAX: &str = "2s";
 const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+const DNS_RESOLVER: &str = "typedDnsResolverConfig";
 const SERVER_NAMES: &str = "/staticResources/clusters/0/transportSocket/typedConfig\
     /commonTlsContext/validationContext/matchTypedSubjectAltNames";
 
@@ -35,7 +37,12 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
         }
     };
     fields.insert("admin".to_owned(), json!({"address": address}));
+    match request.resolver {
+        Some(resolver) => fields.insert(DNS_RESOLVER.to_owned(), dns_resolver(resolver)),
+        None => fields.remove(DNS_RESOLVER),
+    };
     if let Some(Value::Object(metadata)) = config.pointer_mut("/node/metadata") {
+        metadata.insert("higuma.capabilities".to_owned(), request.capabilities.to_string().into());
         metadata.insert("higuma.instance".to_owned(), json!(request.instance));
         metadata.insert("version".to_owned(), json!(request.version).to_string().into());
         metadata.insert("higuma.access-logs".to_owned(), json!("true"));
@@ -69,6 +76,18 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
             }},
         });
     }
+}
+
+/// Makes Envoy send its queries to the agent, which applies the host's search domains.
+fn dns_resolver(address: SocketAddr) -> Value {
+    json!({
+        "name": "envoy.network.dns_resolver.cares",
+        "typedConfig": {
+            "@type": "type.googleapis.com/envoy.extensions.network.dns_resolver.cares.v3.CaresDnsResolverConfig",
+            "resolvers": [{"socketAddress": {"address": address.ip(), "portValue": address.port()}}],
+            "dnsResolverOptions": {"noDefaultSearchDomain": true},
+        },
+    })
 }
 
 /// Returns the file with the CAs that this host trusts. Envoy rejects a cluster whose file has none.

@@ -44,8 +44,12 @@ impl Agent {
         let control_plane = settings.control_plane.clone();
         let sockets = Sockets::bind(args.work_dir.as_deref())?;
         let state = args.state_dir.as_deref().map(StateDir::open).transpose()?;
-        let inputs =
+        let mut inputs =
             serde_json::json!([document.value, args.cp, sidecar.outbounds.is_some()]).to_string();
+        // Leaving out the default keeps the caches of earlier releases usable.
+        if args.capabilities != crate::host::DEFAULT_CAPABILITIES {
+            inputs.push_str(&args.capabilities.to_string());
+        }
         let cache =
             state.as_ref().and_then(|state| state.load(&inputs, &control_plane, expiry::now()));
         let mut accepted = AckTracker::new(state.is_some());

@@ -14,7 +14,7 @@ use super::Disconnect;
 use super::down::QUEUE_CAPACITY;
 use super::pacing::Pacer;
 use crate::hello::{self, Hello};
-use crate::inbox::Inbox;
+use crate::inbox::{ClientInbox, Inbox};
 use crate::wire::Direction;
 use crate::{SendError, Sender, StreamState};
 
@@ -22,7 +22,7 @@ use crate::{SendError, Sender, StreamState};
 const READ_INDEX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Delay before rejected resources are offered again, which doubles while any remain. The cause may be
-/// at the global, such as a mesh that the zone may not serve yet. Each attempt costs an inventory.
+/// at the global, such as a full quota or a mesh that the zone may not serve yet. Each attempt costs an inventory.
 const MIN_REJECTED_RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_REJECTED_RETRY_DELAY: Duration = Duration::from_secs(300);
 
@@ -60,7 +60,7 @@ impl RejectedRetry {
 pub(super) async fn run(
     zone: &Arc<str>,
     mut snapshots: watch::Receiver<Arc<Snapshot>>,
-    inbox: &dyn Inbox,
+    inbox: &dyn ClientInbox,
     channel: Channel,
     acknowledged: &watch::Sender<Option<u64>>,
 ) -> Result<Infallible, Disconnect> {
@@ -92,6 +92,7 @@ pub(super) async fn run(
             })?;
         }
         rejected_retry.update(&mut sender);
+        inbox.set_rejected_by_global(sender.verdicts());
 
         let needs_read_index = sender.needs_read_index();
         tokio::select! {

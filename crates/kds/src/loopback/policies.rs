@@ -34,7 +34,7 @@ fn receive(zone: &str, encoding: &Direction, resource: &Resource) -> ValidatedBa
     staged
         .add(Response { resources: vec![encode(encoding, resource).unwrap()], ..response })
         .unwrap();
-    staged.validate(&direction, &global().latest(), PruneMode::Never)
+    staged.validate(&direction, &global().latest(), PruneMode::Never, &Default::default())
 }
 
 /// Returns the global's copy of a policy of zone east.

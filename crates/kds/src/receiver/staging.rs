@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use envoy_types::pb::envoy::service::discovery::v3::Resource as Entry;
-use higuma_model::{Key, Kind, Resource, SendingZone, Snapshot, digest, labels};
+use higuma_model::{Key, Kind, Principal, Quotas, Resource, SendingZone, Snapshot, digest, labels};
 use prost::Message;
 
 use super::ReceiveError;
 use crate::adoption::{is_older_copy, is_retained, retained_resources};
 use crate::batch::{MAX_BATCH_BYTES, MAX_REASON_CHARS, Verdict};
+use crate::inbox::AdmissionContext;
 use crate::messages::{self, Request, Response};
 use crate::restriction::{Effect, Restrictions};
 use crate::wire::{self, Direction, split_entry_name};
@@ -101,6 +102,7 @@ impl StagedBatch {
         direction: &Direction,
         local: &Snapshot,
         prune_mode: PruneMode,
+        admission: &AdmissionContext,
     ) -> ValidatedBatch {
         let mut validated = ValidatedBatch::default();
         if prune_mode == PruneMode::Always {
@@ -109,7 +111,8 @@ impl StagedBatch {
             }
         }
         let zone_spec = local.zone(direction.zone());
-        let sender = direction.sender().map(|name| SendingZone { name, spec: &zone_spec });
+        let now = admission.now;
+        let sender = direction.sender().map(|name| SendingZone { name, spec: &zone_spec, now });
 
         for (type_url, (entries, names)) in self.by_type {
             let entries = entries.iter().map(|entry| Entry::decode(&entry[..]).unwrap_or_default());
@@ -149,11 +152,52 @@ impl StagedBatch {
                 validated.removed.extend(absent);
             }
         }
+
+        if let Some(zone) = direction.sender() {
+            validated.enforce_quotas(zone, local, &admission.quotas);
+        }
         validated
     }
 }
 
 impl ValidatedBatch {
+    /// Rejects the resources that `zone` cannot pay for, after what it has staged and what it removes.
+    fn enforce_quotas(&mut self, zone: &str, local: &Snapshot, quotas: &Quotas) {
+        if self.upserts.is_empty() {
+            return;
+        }
+
+        let stored = |key: &Key| local.get(key).map(AsRef::as_ref);
+        let mut pending: BTreeMap<_, _> = local.staged_changes(Some(zone)).collect();
+        pending.extend(self.removed.iter().map(|key| (key, None)));
+        let mut ledger = local.ledger().clone();
+        for (key, value) in &pending {
+            ledger.replace(stored(key), *value);
+        }
+
+        // Of several entries for one key, the store keeps the last.
+        let mut seen = BTreeSet::new();
+        self.upserts.reverse();
+        self.upserts.retain(|resource| seen.insert(resource.key.clone()));
+        self.upserts.reverse();
+
+        self.upserts.retain(|resource| {
+            let key = &resource.key;
+            let old = pending.get(key).copied().unwrap_or_else(|| stored(key));
+            let Err(error) = ledger.charge(quotas, Principal::Zone, old, resource) else {
+                return true;
+            };
+            self.rejected.push(Verdict {
+                r#type: key.kind().name().to_owned(),
+                mesh: key.mesh().to_owned(),
+                name: key.name().to_owned(),
+                version: resource.version.to_string(),
+                reason: error.to_string(),
+            });
+            false
+        });
+    }
+
     /// Adds the effects of `restrictions` on the retained resources that the batch does not change.
     pub(super) fn restrict_retained(
         &mut self,
@@ -214,7 +258,8 @@ fn validate_entry(
         ));
     }
     if let Some(zone) = sender {
-        resource = zone.admit(resource).map_err(|violation| violation.to_string())?;
+        let stored = local.get(&resource.key).map(AsRef::as_ref);
+        resource = zone.admit(resource, stored).map_err(|violation| violation.to_string())?;
     }
     match local.get(&resource.key) {
         Some(existing) if !direction.may_write(&existing.owner) => {

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use crate::hello::Hello;
-use crate::inbox::{Flow, ZoneReport, Zones};
+use crate::inbox::{Flow, MAX_SKIPPED, ZoneReport, Zones};
 use crate::messages::{self, Response as List};
 use crate::proto::higuma::kds::v1::owned_server::Owned;
 use crate::proto::higuma::kds::v1::report_server::Report;
@@ -27,6 +27,9 @@ const MAX_REPLICAS: usize = 64;
 /// Limits on the credential notices that the global keeps in memory for each zone.
 const MAX_NOTICES: usize = 256;
 const MAX_NOTICE_BYTES: usize = 2 << 10;
+
+/// Fits the longest names and a reason of 500 characters.
+const MAX_SKIPPED_BYTES: usize = 4 << 10;
 
 /// Maximum size of the resources in one Owned message. The zone writes each message in one
 /// transaction and syncs it back as one batch.
@@ -119,6 +122,9 @@ impl Report for ReportService {
         report.credentials.retain(|notice| prost::Message::encoded_len(notice) <= MAX_NOTICE_BYTES);
         report.credentials.truncate(MAX_NOTICES);
         report.credentials.shrink_to_fit();
+        report.skipped.retain(|skipped| prost::Message::encoded_len(skipped) <= MAX_SKIPPED_BYTES);
+        report.skipped.truncate(MAX_SKIPPED);
+        report.skipped.shrink_to_fit();
         self.zones.report(report);
         Ok(Response::new(ReportReceived { interval_ms: REPORT_INTERVAL_SECONDS * 1000 }))
     }

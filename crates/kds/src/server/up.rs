@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use futures::stream::{self, BoxStream, StreamExt};
+use higuma_model::Kind;
 use tonic::{Status, Streaming};
 
 use super::{StreamGuard, SyncService, inbox_status, shutting_down};
@@ -52,12 +53,14 @@ pub(super) fn stream(
 
 impl ToGlobalStream {
     /// Subscribes to every kind that this cluster can store, when the stream opens and again if an
-    /// upgrade adds kinds. Policies come with an inventory, so the zone sends any that are missing.
+    /// upgrade adds kinds. Those that other zones receive come with an inventory, so the zone sends any
+    /// that are missing or were rejected.
     fn subscribe(&mut self) {
         let local = self.global.snapshots.borrow().clone();
         let kinds = self.direction.subscribed_kinds(&local).count();
         if std::mem::replace(&mut self.subscribed, kinds) < kinds {
-            let synced = self.direction.kinds_except_policies();
+            let mut synced = self.direction.kinds_except_policies();
+            synced.remove(&Kind::ZoneIngress);
             self.out.extend(self.receiver.resume_subscriptions(&synced, &local));
         }
     }
@@ -100,6 +103,7 @@ impl ToGlobalStream {
         };
         let Some(response) = response else { return Ok(false) };
         let local = self.global.snapshots.borrow().clone();
+        self.receiver.set_admission_context(self.global.zones.admission_context());
         for action in self.receiver.receive(response, &local)? {
             match action {
                 Action::Reply(request) => self.out.push_back(*request),

@@ -17,7 +17,13 @@ fn new_key() -> EcdsaKeyPair {
 fn trusting(key: &EcdsaKeyPair) -> Snapshot {
     let (x, y) = key.public_key().as_ref()[1..].split_at(32);
     let key = json!({"kid": "a", "kty": "EC", "x": URL_SAFE_NO_PAD.encode(x), "y": URL_SAFE_NO_PAD.encode(y)});
-    let keys = secret("", "", json!({"keys": [key]}).to_string().as_bytes(), Owner::Global, 1);
+    let keys = secret(
+        "",
+        "",
+        json!({"issuer": "https://a", "keys": [key]}).to_string().as_bytes(),
+        Owner::Global,
+        1,
+    );
     snapshot([Resource {
         key: Key::new(Kind::GlobalSecret, "", &format!("{CLUSTER_KEYS_PREFIX}{UID}")),
         ..keys
@@ -26,7 +32,7 @@ fn trusting(key: &EcdsaKeyPair) -> Snapshot {
 
 fn token(key: &EcdsaKeyPair, changes: &Value) -> String {
     let pod = json!({"namespace": "shop", "pod": {"name": "api-5f-x", "uid": "pod-1"}, "serviceaccount": {"name": "api"}});
-    let mut claims = json!({"aud": ["higuma"], "nbf": 900, "exp": 2000, "kubernetes.io": pod});
+    let mut claims = json!({"iss": "https://a", "aud": ["higuma"], "nbf": 900, "exp": 2000, "kubernetes.io": pod});
     json_patch::merge(&mut claims, changes);
     let signed = [json!({"kid": "a"}), claims]
         .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
@@ -46,6 +52,8 @@ fn only_a_current_signed_token_for_a_pod_is_accepted() {
         json!({"exp": 1000}),
         json!({"exp": null}),
         json!({"nbf": 1500}),
+        json!({"iss": "https://b"}),
+        json!({"iss": null}),
         json!({"aud": ["https://kubernetes.default.svc"]}),
         json!({"kubernetes.io": {"pod": null}}),
     ] {

@@ -16,19 +16,39 @@ fn timeout(namespace: &str) -> Value {
 #[test]
 fn each_policy_belongs_to_at_most_one_control_plane() {
     let global = placement(Role::Global, "");
-    let beside =
-        placement(Role::Zone("east".into()), "higuma-control-plane.higuma-system.svc:5685");
+    let zone = Role::Zone("east".into());
+    let global_address = "higuma-control-plane.mesh-system.svc:5685".to_owned();
+    let beside = Placement::new(zone, "mesh-zone".to_owned(), &[global_address]);
     let apart = placement(Role::Zone("east".into()), "192.0.2.1:5685");
-    let mut zonal = timeout("kuma-system");
-    zonal["metadata"]["labels"] = json!({"kuma.io/origin": "zone"});
+    let zonal = |namespace| {
+        let mut policy = timeout(namespace);
+        policy["metadata"]["labels"] = json!({"kuma.io/origin": "zone"});
+        policy
+    };
     for (object, expected) in [
-        (timeout("kuma-system"), [Some(true), None, Some(false)]),
-        (zonal, [None, Some(true), Some(true)]),
+        (timeout("mesh-system"), [Some(true), None, Some(false)]),
+        (zonal("mesh-system"), [None, Some(true), Some(true)]),
+        (zonal("mesh-zone"), [None, Some(true), Some(true)]),
+        (timeout("kuma-system"), [Some(false), None, Some(false)]),
+        (zonal("kuma-system"), [None, Some(false), Some(false)]),
         (timeout("shop"), [None, Some(true), Some(true)]),
     ] {
         let outcome =
             |placement: &Placement| Some(placement.resource(Kind::MeshTimeout, &object)?.is_ok());
         assert_eq!([&global, &beside, &apart].map(outcome), expected, "{object}");
+    }
+}
+
+#[test]
+fn usual_system_namespaces_are_privileged_only_if_configured() {
+    let mut zone = placement(Role::Standalone("east".into()), "");
+    for namespace in ["higuma-system", "kuma-system"] {
+        let error = zone.resource(Kind::MeshTimeout, &timeout(namespace)).unwrap().unwrap_err();
+        assert!(error.contains("controlPlane.systemNamespaces"), "{error}");
+
+        zone.namespaces.system_namespaces.push(namespace.to_owned());
+        let document = zone.resource(Kind::MeshTimeout, &timeout(namespace)).unwrap().unwrap();
+        assert_eq!(document.tenant_namespace(), None);
     }
 }
 

@@ -39,8 +39,7 @@ fn plan(snapshot: &Snapshot, kuma: &Listing) -> Plan {
 fn compare<T>(snapshot: &Snapshot, kuma: &Listing, evaluate: impl Fn(&Sides<'_>) -> T) -> T {
     let (role, now) = (&Role::Zone("east".into()), Timestamp(0));
     let (id, loopback) = (RequestId { at: now, random: 0 }, Loopback::Denied);
-    let admission =
-        Admission { snapshot, role, id, now, strict: true, disable_mtls: false, loopback };
+    let admission = Admission { loopback, ..Admission::new(snapshot, role, id, now) };
     evaluate(&Sides::new(admission, kuma))
 }
 

@@ -52,6 +52,7 @@ impl Admission<'_> {
                 transaction.operations.extend([key.clone(), insight].map(Operation::Delete));
             }
             Kind::MeshIdentity => {
+                self.authorize_ca_removal(key)?;
                 transaction.checks.extend(self.check_mtls_remains(key, None)?);
                 transaction.operations.push(Operation::Delete(key.clone()));
             }

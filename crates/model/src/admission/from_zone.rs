@@ -10,7 +10,7 @@ use crate::policy_scope::{self, zone_copy_key};
 use crate::schema::{Source, canonicalize};
 use crate::spec::{ZONE_TAG, Zone};
 use crate::validate::MAX_LABELS;
-use crate::{Audience, Key, Kind, Owner, Resource, Spec, SyncScope, Violation, labels};
+use crate::{Audience, Key, Kind, Owner, Resource, Spec, SyncScope, Timestamp, Violation, labels};
 
 /// Allowance for what control planes add to a resource: labels, a name suffix, and the zone tag on
 /// up to 128 inbounds.
@@ -23,19 +23,35 @@ pub struct SendingZone<'a> {
     pub name: &'a str,
     /// The spec of its Zone resource.
     pub spec: &'a Zone,
+    /// The receiver's time.
+    pub now: Timestamp,
 }
 
 impl SendingZone<'_> {
-    /// Admits a resource, and returns the copy to store. That copy fits in a KDS batch.
+    /// Admits a resource that replaces `stored`, and returns the copy to store. That copy fits in a KDS
+    /// batch. The caller must also [charge](crate::Ledger::charge) it to the zone.
     ///
     /// # Errors
     /// Fails if the resource is too large, is in a mesh that the zone may not serve, has a name that
-    /// is not derived from the zone's, or is a policy without a valid role.
-    pub fn admit(&self, resource: Resource) -> Result<Resource, Violation> {
-        check_size(&resource)?;
+    /// is not derived from the zone's, or is a policy that reaches beyond its role.
+    pub fn admit(
+        &self,
+        resource: Resource,
+        stored: Option<&Resource>,
+    ) -> Result<Resource, Violation> {
         self.check_mesh(&resource.key)?;
         self.check_name(&resource)?;
-        attribute_to_zone(resource, self.name)
+
+        let mut resource = attribute_to_zone(resource, self.name)?;
+        check_size(&resource)?;
+        if resource.is_zone_policy() {
+            policy_scope::check_reach(resource.key.kind(), &resource.labels, &resource.spec)?;
+        }
+
+        // Of several matching resources the oldest wins, so a zone must not be able to backdate one.
+        resource.created = stored.map_or(self.now, |stored| stored.created);
+        resource.modified = resource.modified.min(self.now);
+        Ok(resource)
     }
 
     fn check_mesh(&self, key: &Key) -> Result<(), Violation> {

@@ -5,6 +5,7 @@
 //! caller's conditions become the transaction's preconditions. A snapshot that may be outdated also
 //! needs the checks of [`read_set()`].
 
+mod authorize;
 mod batch;
 mod ca;
 mod delete;
@@ -20,11 +21,13 @@ mod source;
 mod tests;
 mod zone;
 
+use crate::quota::{QuotaExceeded, Quotas};
 use crate::resource::{Owner, Timestamp};
 use crate::transaction::{Check, RequestId, Transaction, WriteOptions};
 use crate::violation::Violation;
 use crate::{Key, Loopback, Operation, Snapshot};
 
+pub use authorize::Principal;
 pub use batch::TransactionBuilder;
 pub use ca::{
     CaRequest, CaSource, ca_certificate_key, ca_private_key_key, ca_revocations_key, ca_secret,
@@ -35,6 +38,7 @@ pub(crate) use identity::provided_cas;
 pub use read_set::{Intent, read_set};
 pub use role::Role;
 pub use secret::is_internal_secret;
+pub(crate) use source::application_namespace;
 pub use source::{CLUSTER_KEYS_PREFIX, MIRROR_PREFIX, cluster_keys};
 pub use zone::owned_by;
 
@@ -50,6 +54,8 @@ pub const MAX_AVAILABLE_SERVICES_BYTES: usize = MAX_RESOURCE_BYTES / 4 * 3;
 pub struct Admission<'a> {
     pub snapshot: &'a Snapshot,
     pub role: &'a Role,
+    pub principal: Principal,
+    pub quotas: &'a Quotas,
     pub id: RequestId,
     pub now: Timestamp,
     /// Whether unknown fields are violations instead of warnings.
@@ -88,6 +94,11 @@ pub struct AdmittedChange {
 pub enum Rejection {
     #[error("Resource is not valid: {}", join_violations(.0))]
     Invalid(Vec<Violation>),
+    /// These fields need capabilities that the author lacks.
+    #[error("{}", join_violations(.0))]
+    Forbidden(Vec<Violation>),
+    #[error(transparent)]
+    QuotaExceeded(#[from] QuotaExceeded),
     /// The kind is managed on another control plane or is internal.
     #[error("{detail}")]
     ReadOnly { detail: String },
@@ -119,7 +130,22 @@ impl Rejection {
     }
 }
 
-impl Admission<'_> {
+impl<'a> Admission<'a> {
+    /// Creates the admission of an administrator's write, with strict validation and default limits.
+    pub fn new(snapshot: &'a Snapshot, role: &'a Role, id: RequestId, now: Timestamp) -> Self {
+        Self {
+            snapshot,
+            role,
+            principal: Principal::Administrator,
+            quotas: Quotas::DEFAULT,
+            id,
+            now,
+            strict: true,
+            disable_mtls: false,
+            loopback: Loopback::Denied,
+        }
+    }
+
     fn transaction(&self, precondition: Option<(&Key, Precondition)>) -> Transaction {
         let preconditions = precondition.map(|(key, precondition)| precondition.into_check(key));
         Transaction {

@@ -1,24 +1,21 @@
 //! Admission rules for targetRef policies that depend on which control plane owns them.
 
 use super::{Admission, Rejection, Role};
-use crate::policy_scope::{MAX_ZONE_POLICY_BYTES, zone_copy_key};
+use crate::policy_scope::zone_copy_key;
 use crate::violation::path;
-use crate::{Draft, Key, Kind, Owner, Resource, Spec, labels, unhashed_name};
+use crate::{Draft, Key, Kind, Owner, Resource, labels, unhashed_name};
 
 /// Maximum number of policies listed in an error message.
 const MAX_LISTED_POLICIES: usize = 5;
 
 impl Admission<'_> {
-    /// Rejects a policy that would take the name of a zone's copy or exceed its zone's limit.
+    /// Rejects a policy that would take the name of a zone's copy.
     pub(super) fn check_policy(&self, draft: &Draft) -> Result<(), Rejection> {
         match self.role {
             _ if draft.key.kind().has_status() => check_display_name(draft),
             _ if !draft.key.kind().info().is_target_ref_policy() => Ok(()),
             Role::Global => self.check_not_zone_copy(&draft.key),
-            Role::Zone(zone) => {
-                check_display_name(draft)?;
-                self.check_policy_quota(zone, draft)
-            }
+            Role::Zone(_) => check_display_name(draft),
             Role::Standalone(_) => Ok(()),
         }
     }
@@ -32,28 +29,6 @@ impl Admission<'_> {
             Some(zone) => Err(Rejection::NotOwner { key: original, owner: Owner::zone(zone) }),
             None => Ok(()),
         }
-    }
-
-    fn check_policy_quota(&self, zone: &str, draft: &Draft) -> Result<(), Rejection> {
-        let Draft { key, labels, spec: Spec::Json(spec), .. } = draft else { return Ok(()) };
-        let labels: usize = labels.iter().map(|(key, value)| key.len() + value.len()).sum();
-        let size = key.mesh().len() + key.name().len() + labels + spec.len();
-        let growth = size.saturating_sub(self.snapshot.get(key).map_or(0, |stored| stored.size()));
-        let (owner, mesh) = (Owner::zone(zone), key.mesh());
-        let own = self.snapshot.zone_policies().filter(|policy| policy.owner == owner);
-        let (same, others): (Vec<_>, Vec<_>) = own.partition(|policy| policy.key.mesh() == mesh);
-        let [same, others] =
-            [same, others].map(|all| all.into_iter().map(Resource::size).sum::<usize>());
-        // A mesh can take half of what the others leave, so it never takes all of the quota.
-        let share = MAX_ZONE_POLICY_BYTES.saturating_sub(others) / 2;
-        if growth == 0 || same + growth <= share {
-            return Ok(());
-        }
-        let reason = format!(
-            "the policies of zone {zone} would exceed {share} bytes in mesh {mesh}: delete \
-             unused ones, or apply this one on the global control plane"
-        );
-        Err(Rejection::invalid("", reason))
     }
 
     /// Names the owner if `key` is missing here, but is the original name of a synced policy.

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{
     Admission, AdmittedChange, MAX_AVAILABLE_SERVICES_BYTES, MAX_RESOURCE_BYTES, Precondition,
-    Rejection,
+    Principal, Rejection,
 };
 use crate::address::{advertise_error, advertised_addresses};
 use crate::document::Document;
@@ -88,6 +88,11 @@ impl Admission<'_> {
         if key.kind() == Kind::Secret {
             let needed = secret_audiences(self.snapshot, key.mesh()).remove(key.name());
             draft.audience = needed.unwrap_or(Audience::None);
+            // Answering "unchanged" would confirm a guess to a user who cannot read the Secret.
+            if self.principal != Principal::Administrator {
+                let revision = format!("{:016x}", self.id.random);
+                draft.labels.insert(labels::REVISION.to_owned(), revision);
+            }
         }
         self.check_policy(&draft)?;
         let labels_use_stored = check_immutable_labels(&draft.labels, stored)?;
@@ -95,6 +100,12 @@ impl Admission<'_> {
             checks.push(self.unchanged_check(&key));
         }
         self.check_precondition(&key, precondition)?;
+
+        // What is already stored stays valid, even if it predates the rules or a change of the roles.
+        let identical = stored.is_some_and(|stored| is_identical(&draft, stored));
+        if !identical {
+            self.authorize(&draft.to_resource(self.role.owner()))?;
+        }
 
         let (mut ca_requests, mut obsolete) = (Vec::new(), Vec::new());
         if matches!(key.kind(), Kind::Mesh | Kind::MeshIdentity) {
@@ -112,7 +123,6 @@ impl Admission<'_> {
             (ca_requests, obsolete) = (requirements.requests, requirements.obsolete);
         }
         let created = stored.is_none();
-        let identical = stored.is_some_and(|stored| is_identical(&draft, stored));
         let precondition_checked = !matches!(
             precondition,
             Some(Precondition::Version(expected)) if expected > self.snapshot.version()

@@ -3,15 +3,13 @@
 //! A transaction's own checks protect it from concurrent writes. A snapshot that may be outdated
 //! needs more: with the checks of its read set, the transaction is applied only if admission would
 //! also accept it against the current state. A rule that reads more state must be added here.
+//!
+//! Quotas are the exception. Checks on them would make all writes of a mesh conflict, so concurrent
+//! writers can exceed a quota by one write each.
 
-use super::{Role, unchanged_check};
-use crate::policy_scope::MAX_ZONE_POLICY_BYTES;
+use super::unchanged_check;
 use crate::transaction::Check;
 use crate::{ClusterVersion, Key, Kind, Snapshot, unhashed_name};
-
-/// The size of a zone's policies up to which writes that a snapshot lacks are not counted against
-/// their quota. That leaves several times as much room below the limit of a mesh.
-const UNCOUNTED_POLICY_BYTES: usize = MAX_ZONE_POLICY_BYTES / 8;
 
 /// A requested change to one resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,16 +22,8 @@ pub enum Intent<'a> {
 ///
 /// Returns `None` if checks cannot cover what admission reads. The caller then needs a snapshot from
 /// a linearizable read.
-pub fn read_set(snapshot: &Snapshot, role: &Role, intents: &[Intent<'_>]) -> Option<Vec<Check>> {
+pub fn read_set(snapshot: &Snapshot, intents: &[Intent<'_>]) -> Option<Vec<Check>> {
     if snapshot.cluster_version() < ClusterVersion::READ_SETS {
-        return None;
-    }
-
-    let puts_policy = |intent: &Intent<'_>| matches!(intent, Intent::Put(key) if key.kind().info().is_target_ref_policy());
-    if let Role::Zone(zone) = role
-        && intents.iter().any(puts_policy)
-        && snapshot.zone_policy_bytes(zone) > UNCOUNTED_POLICY_BYTES
-    {
         return None;
     }
 
@@ -71,6 +61,12 @@ impl ReadSet<'_> {
             Kind::Mesh | Kind::MeshIdentity => {
                 self.add_mtls_settings(mesh);
                 self.add_list(Kind::Secret, mesh);
+                self.add_list(Kind::MeshExternalService, mesh);
+                self.add_list(Kind::ExternalService, mesh);
+            }
+            // The keys of the mesh's CAs, and its trust domains.
+            Kind::MeshExternalService | Kind::ExternalService | Kind::MeshTrust => {
+                self.add_mtls_settings(mesh);
             }
             // The CAs and external services that use the Secret.
             Kind::Secret => {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::ca::{ca_certificate_key, ca_private_key_key, is_derived_from};
-use super::{Admission, Rejection, provided_cas};
+use super::{Admission, Principal, Rejection, provided_cas};
 use crate::{Key, Kind, ReservedSecret, SecretBytes, Snapshot, Spec};
 
 /// Returns whether a secret is internal to the control plane. Users can neither read nor write it.
@@ -41,7 +41,10 @@ impl Admission<'_> {
             ] {
                 let in_use =
                     self.snapshot.get(&ca_key).filter(|_| source.secret() == Some(key.name()));
-                if in_use.is_some_and(|in_use| !is_derived_from(in_use, &new.bytes)) {
+                // Accepting the same content would confirm a guess.
+                let may_compare = self.principal == Principal::Administrator;
+                if in_use.is_some_and(|in_use| !may_compare || !is_derived_from(in_use, &new.bytes))
+                {
                     let reason = format!(
                         "cannot be changed while the CA {backend} of mesh {} uses it: create a new \
                          Secret and add a backend that references it",

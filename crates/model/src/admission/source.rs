@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use super::{Admission, AdmittedChange, Rejection, Role};
+use super::authorize::check_hash_tables;
+use super::{Admission, AdmittedChange, Principal, Rejection, Role};
+use crate::quota::Quotas;
 use crate::violation::{Violations, path};
 use crate::{
     Author, Check, Document, Key, Kind, Labels, Resource, SYSTEM_NAMESPACES, Snapshot, labels,
@@ -39,7 +41,7 @@ fn takes_over(labels: &Labels) -> bool {
 }
 
 /// Returns the namespace of the application whose Kubernetes object defines a resource.
-fn application_namespace(labels: &Labels) -> Option<&str> {
+pub(crate) fn application_namespace(labels: &Labels) -> Option<&str> {
     let source = labels.get(labels::SOURCE_NAMESPACE)?.as_str();
     let is_scoped = labels.get(labels::NAMESPACE).is_some_and(|scope| scope == source);
     (is_scoped && !SYSTEM_NAMESPACES.contains(&source)).then_some(source)
@@ -108,12 +110,20 @@ impl Role {
     ///
     /// # Errors
     /// Fails if admission on a control plane with this role would always reject the document.
-    pub fn validate(&self, document: &Document) -> Result<Vec<String>, Rejection> {
+    pub fn validate(
+        &self,
+        document: &Document,
+        principal: Principal,
+        quotas: &Quotas,
+    ) -> Result<Vec<String>, Rejection> {
         self.check_writable(document.kind)?;
         let validation = validate::run(document, true);
         let mut violations: Violations = validation.violations;
         self.check(&document.key(), &document.labels, &mut violations);
         violations.into_result().map_err(Rejection::Invalid)?;
+
+        principal.authorize(document.kind, &validation.spec)?;
+        check_hash_tables(quotas, document.kind, &document.labels, &validation.spec)?;
         Ok(validation.warnings)
     }
 }

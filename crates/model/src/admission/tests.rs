@@ -1,3 +1,4 @@
+mod authorize;
 mod ca;
 mod delete;
 mod policy;
@@ -14,8 +15,7 @@ use crate::{Document, Draft, Kind, Labels, Resource, Spec};
 const ID: RequestId = RequestId { at: Timestamp(5), random: 9 };
 
 fn admission<'a>(snapshot: &'a Snapshot, role: &'a Role) -> Admission<'a> {
-    let (strict, disable_mtls, loopback) = (false, false, Loopback::Denied);
-    Admission { snapshot, role, id: ID, now: Timestamp(7), strict, disable_mtls, loopback }
+    Admission { strict: false, ..Admission::new(snapshot, role, ID, Timestamp(7)) }
 }
 
 fn east() -> Role {

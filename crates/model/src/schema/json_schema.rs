@@ -1,14 +1,43 @@
 //! JSON Schemas of whole manifests, generated from the field tables and the policy types.
 
+use std::sync::OnceLock;
+
+use higuma_policy::capability::{FieldType, Requirement, requirements};
 use serde_json::{Map, Value, json};
 
 use super::walk::alternative;
 use super::{Field, Shape, Support, schema_for, system};
-use crate::{Author, DEFAULT_MESH, Kind, Scope};
+use crate::violation::path;
+use crate::{Author, DEFAULT_MESH, Kind, Scope, Spec, policy_scope};
 
 const DIALECT: &str = "https://json-schema.org/draft/2020-12/schema";
 
 impl Kind {
+    /// Returns the fields of a canonical spec that need a capability, with their paths in a manifest.
+    pub fn requirements(self, spec: &Spec) -> Vec<Requirement> {
+        let mut found = requirements(self.spec_schema(), &policy_scope::to_value(spec));
+        if self.info().has_envelope() {
+            for required in &mut found {
+                required.field = path::join("spec", &required.field);
+            }
+        }
+        found
+    }
+
+    fn spec_schema(self) -> &'static Value {
+        static FROM_TABLES: [OnceLock<Value>; Kind::ALL.len()] =
+            [const { OnceLock::new() }; Kind::ALL.len()];
+
+        if let Some(policy) = self.info().policy {
+            return policy.schema();
+        }
+        if let Some(spec) = self.info().spec {
+            return spec.schema();
+        }
+        let fields = if self == Self::Secret { system::SECRET } else { schema_for(self) };
+        FROM_TABLES[self as usize].get_or_init(|| message(fields))
+    }
+
     /// Returns the JSON Schema of a manifest in Universal format, or `None` if only the control
     /// plane writes the kind.
     ///
@@ -19,13 +48,7 @@ impl Kind {
         if info.author == Author::ControlPlane {
             return None;
         }
-        let generated = info.policy.map(|policy| policy.schema());
-        let generated = generated.or_else(|| Some(info.spec?.schema()));
-        let mut spec = match (generated, self) {
-            (Some(schema), _) => schema.clone(),
-            (None, Self::Secret) => message(system::SECRET),
-            (None, _) => message(schema_for(self)),
-        };
+        let mut spec = self.spec_schema().clone();
         rename_duration_format(&mut spec);
         let description = spec.get("description").cloned().unwrap_or_else(|| summary(self).into());
         let mut properties = envelope(self);
@@ -132,7 +155,12 @@ fn message(fields: &[Field]) -> Value {
 fn property(field: &Field) -> Value {
     let mut schema = field.contents.map_or_else(|| shape(&field.shape), message);
     match field.support {
-        Support::Supported => schema["description"] = field.doc.into(),
+        Support::Supported => {
+            schema["description"] = field.doc.into();
+            if let Some(field_type) = field.names {
+                schema[FieldType::KEYWORD] = json!(field_type);
+            }
+        }
         Support::Computed => {
             schema = json!({"type": schema["type"], "description": field.doc, "readOnly": true});
         }

@@ -1,5 +1,7 @@
 //! `mesh.proto` and `metrics.proto` of `kuma.mesh.v1alpha1`.
 
+use higuma_policy::capability::FieldType;
+
 use super::Shape::{
     Bool, Double, Duration, Enum, List, Message, Optional, Plugin, Port, Struct, Text, Uint32,
 };
@@ -49,7 +51,9 @@ const CA_TYPE: Shape =
 
 const CA_CONF: &[Field] = &[
     field(1, "caCert", Message(CA_CERT)).doc("The parameters of a builtin CA."),
-    field(2, "cert", Message(DATA_SOURCE)).doc("The PEM certificate of a provided CA."),
+    field(2, "cert", Message(DATA_SOURCE))
+        .names(FieldType::Identity)
+        .doc("The PEM certificate of a provided CA."),
     field(3, "key", Message(DATA_SOURCE)).doc("The PEM private key of a provided CA."),
 ];
 
@@ -59,7 +63,8 @@ const CA_CERT: &[Field] = &[
     field(2, "expiration", Text).doc("The lifetime of the CA, from 1y to 100y. Defaults to 10y."),
 ];
 
-const DATA_SOURCE: &[Field] = &[field(1, "secret", Text).doc("The name of a Secret in the mesh.")];
+const DATA_SOURCE: &[Field] =
+    &[field(1, "secret", Text).names(FieldType::Secret).doc("The name of a Secret in the mesh.")];
 
 const DP_CERT: &[Field] = &[
     field(1, "rotation", Message(ROTATION)).doc("Settings for the renewal of certificates."),
@@ -78,7 +83,7 @@ const TRACING_BACKEND: &[Field] = &[
     field(1, "name", Text).doc("A unique name for the backend."),
     field(2, "sampling", Optional(&Double)).doc("The percentage of requests to trace."),
     field(3, "type", Text).doc("The type of collector: zipkin or datadog."),
-    field(4, "conf", Struct).doc("Settings for the type of collector."),
+    field(4, "conf", Struct).names(FieldType::Address).doc("Settings for the type of collector."),
 ];
 
 const LOGGING: &[Field] = &[
@@ -89,14 +94,19 @@ const LOGGING: &[Field] = &[
 const LOGGING_BACKEND: &[Field] = &[
     field(1, "name", Text).doc("A unique name for the backend."),
     field(2, "format", Text)
+        .names(FieldType::LogFormat)
         .doc("The format of a log line, with Envoy's command operators such as %START_TIME%."),
     field(3, "type", Text).doc("The type of backend: file or tcp."),
     field(4, "conf", Struct).contents(LOGGING_CONF).doc("Settings for the type of backend."),
 ];
 
 const LOGGING_CONF: &[Field] = &[
-    field(1, "path", Text).doc("The file that a file backend appends to, on the proxy's host."),
-    field(2, "address", Text).doc("The host and port that a tcp backend sends lines to."),
+    field(1, "path", Text)
+        .names(FieldType::File)
+        .doc("The file that a file backend appends to, on the proxy's host."),
+    field(2, "address", Text)
+        .names(FieldType::Address)
+        .doc("The host and port that a tcp backend sends lines to."),
 ];
 
 const METRICS: &[Field] = &[
@@ -125,10 +135,13 @@ const PROMETHEUS: &[Field] = &[
 
 const AGGREGATE: &[Field] = &[
     field(1, "name", Text).doc("A unique name, by which a Dataplane overrides the Mesh's entry."),
-    field(2, "port", Port).doc("The port on which the application serves metrics."),
+    field(2, "port", Port)
+        .names(FieldType::LocalPort)
+        .doc("The port on which the application serves metrics."),
     field(3, "path", Text).doc("The path of the application's metrics. Defaults to /metrics."),
     field(4, "enabled", Bool).doc("Whether to scrape the application. Defaults to true."),
     field(5, "address", Text)
+        .names(FieldType::Address)
         .doc("A loopback address or the Dataplane's address, which is the default."),
 ];
 

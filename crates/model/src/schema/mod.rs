@@ -15,6 +15,7 @@ mod walk;
 
 use std::borrow::Cow;
 
+use higuma_policy::capability::FieldType;
 use higuma_policy::{ParsedSpec, SpecSource};
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -59,6 +60,8 @@ pub(crate) struct Field {
     doc: &'static str,
     /// The documented fields of a [`Shape::Struct`], which `validate` checks.
     contents: Option<&'static [Self]>,
+    /// What the field names, if that needs a capability.
+    names: Option<FieldType>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -210,6 +213,11 @@ impl Field {
         self
     }
 
+    const fn names(mut self, field_type: FieldType) -> Self {
+        self.names = Some(field_type);
+        self
+    }
+
     const fn contents(mut self, fields: &'static [Self]) -> Self {
         self.contents = Some(fields);
         self
@@ -225,6 +233,7 @@ const fn field(number: u32, name: &'static str, shape: Shape) -> Field {
         required: None,
         doc: "",
         contents: None,
+        names: None,
     }
 }
 

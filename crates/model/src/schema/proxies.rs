@@ -1,6 +1,7 @@
 //! `dataplane.proto`, `dataplane_insight.proto` and `zone_ingress.proto` of
 //! `kuma.mesh.v1alpha1`.
 
+use higuma_policy::capability::FieldType;
 use serde_json::{Map, Value, json};
 
 use super::Shape::{
@@ -16,12 +17,16 @@ pub(super) const DATAPLANE: &[Field] = &[
         .doc("The proxy's addresses, the services that it offers and those that it calls."),
     field(2, "metrics", METRICS_BACKEND).doc("Overrides for the Mesh's metrics backend."),
     field(3, "probes", Message(PROBES))
+        .names(FieldType::LocalPort)
         .doc("Application paths that are exposed without mTLS, for a platform's health probes."),
 ];
 
 const NETWORKING: &[Field] = &[
-    field(1, "inbound", List(&Message(INBOUND))).doc("The services that the application offers."),
+    field(1, "inbound", List(&Message(INBOUND)))
+        .names(FieldType::LocalPort)
+        .doc("The services that the application offers."),
     field(2, "outbound", List(&Message(OUTBOUND)))
+        .names(FieldType::LocalPort)
         .doc("The services that the application calls, each on a local port."),
     field(3, "gateway", Message(GATEWAY)).doc(
         "Marks the application as a gateway, which receives traffic directly and has no \
@@ -29,21 +34,23 @@ const NETWORKING: &[Field] = &[
     ),
     field(4, "transparent_proxying", Message(TRANSPARENT_PROXYING))
         .doc("Settings for a host that redirects its traffic to the proxy."),
-    field(5, "address", Text).doc(
+    field(5, "address", Text).names(FieldType::Address).doc(
         "The IP address or hostname on which the proxy listens and other proxies reach \
              it. Required.",
     ),
     field(7, "advertisedAddress", Text)
+        .names(FieldType::Address)
         .doc("The address that other proxies use instead, such as that of a container's host."),
     field(8, "admin", Message(ENVOY_ADMIN)).doc("Envoy's admin interface."),
 ];
 
 /// `EnvoyAdmin`.
-const ENVOY_ADMIN: &[Field] =
-    &[field(1, "port", Port).doc("The loopback port of the admin interface.")];
+const ENVOY_ADMIN: &[Field] = &[field(1, "port", Port)
+    .names(FieldType::LocalPort)
+    .doc("The loopback port of the admin interface.")];
 
 const INBOUND: &[Field] = &[
-    field(2, "tags", TAGS).doc(
+    field(2, "tags", TAGS).names(FieldType::Identity).doc(
         "The tags by which policies select the inbound. kuma.io/service is required, \
              and kuma.io/protocol defaults to tcp.",
     ),
@@ -52,8 +59,9 @@ const INBOUND: &[Field] = &[
     field(4, "servicePort", Port)
         .doc("The port on which the application listens. Defaults to port."),
     field(5, "address", Text)
+        .names(FieldType::Address)
         .doc("The IP address of the listener. Defaults to networking.address."),
-    field(6, "serviceAddress", Text).doc(
+    field(6, "serviceAddress", Text).names(FieldType::Address).doc(
         "The IP address on which the application listens. Defaults to the listener's \
              address, or to loopback if that is a wildcard or both use the same port.",
     ),
@@ -89,7 +97,9 @@ const SERVICE_PROBE: &[Field] = &[
 ];
 
 const OUTBOUND: &[Field] = &[
-    field(3, "address", Text).doc("The IP address of the local listener. Defaults to 127.0.0.1."),
+    field(3, "address", Text)
+        .names(FieldType::Address)
+        .doc("The IP address of the local listener. Defaults to 127.0.0.1."),
     field(4, "port", Port).doc("The local port to which the application connects. Required."),
     field(5, "tags", TAGS).doc("The tags of the destination, including kuma.io/service."),
     field(6, "backendRef", Message(BACKEND_REF))
@@ -113,6 +123,7 @@ const BACKEND_REF: &[Field] = &[
 
 const GATEWAY: &[Field] = &[
     field(1, "tags", TAGS)
+        .names(FieldType::Identity)
         .doc("The tags by which policies select the gateway. kuma.io/service is required."),
     field(2, "type", Enum { names: &["DELEGATED", "BUILTIN"], unsupported: &["BUILTIN"] }).doc(
         "Must be DELEGATED: you run the gateway, and the proxy carries its outbound \
@@ -232,8 +243,11 @@ pub(super) const ZONE_INGRESS: &[Field] = &[
 ];
 
 const INGRESS_NETWORKING: &[Field] = &[
-    field(1, "address", Text).doc("The address on which the ingress listens."),
+    field(1, "address", Text)
+        .names(FieldType::Address)
+        .doc("The address on which the ingress listens."),
     field(2, "advertisedAddress", Text)
+        .names(FieldType::Address)
         .doc("The address to which other zones connect. They ignore an ingress without one."),
     field(3, "port", Port).doc("The port on which the ingress listens. Required."),
     field(4, "advertisedPort", Port).doc("The port to which other zones connect."),
@@ -247,6 +261,7 @@ pub(super) const ZONE_EGRESS: &[Field] = &[
 
 const EGRESS_NETWORKING: &[Field] = &[
     field(1, "address", Text)
+        .names(FieldType::Address)
         .doc("The address on which the egress listens, and to which proxies connect. Required."),
     field(2, "port", Port).doc("The port on which the egress listens. Required."),
     field(3, "admin", Message(ENVOY_ADMIN)).doc("Envoy's admin interface."),

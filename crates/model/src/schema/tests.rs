@@ -1,3 +1,4 @@
+mod classification;
 mod coverage;
 mod property;
 

@@ -6,7 +6,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::{ClusterId, MAX_TOMBSTONES, Tombstone};
 use crate::resource::Resource;
-use crate::{Key, Kind, content};
+use crate::{Key, Kind, Ledger, content};
 
 /// All live resources, with a version index and running totals.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -16,8 +16,7 @@ pub(super) struct Resources {
     by_version: OrdSet<(u64, Key)>,
     /// The sum of [`content::resource_hash`] over all resources.
     content_hash: u128,
-    /// The sum of [`Resource::size`] over all resources.
-    bytes: u64,
+    ledger: Ledger,
 }
 
 impl Resources {
@@ -29,12 +28,12 @@ impl Resources {
         self.content_hash
     }
 
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+    pub(super) fn ledger(&self) -> &Ledger {
+        &self.ledger
     }
 
     pub(super) fn put(&mut self, cluster: ClusterId, resource: Arc<Resource>) {
-        self.bytes += resource.size() as u64;
+        self.ledger.replace(None, Some(&resource));
         self.content_hash =
             self.content_hash.wrapping_add(content::resource_hash(cluster, &resource));
         let entry = (resource.modified_at, resource.key.clone());
@@ -52,7 +51,7 @@ impl Resources {
     }
 
     fn unindex(&mut self, cluster: ClusterId, previous: &Resource) {
-        self.bytes -= previous.size() as u64;
+        self.ledger.replace(Some(previous), None);
         self.content_hash =
             self.content_hash.wrapping_sub(content::resource_hash(cluster, previous));
         self.by_version.remove(&(previous.modified_at, previous.key.clone()));

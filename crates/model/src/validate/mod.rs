@@ -24,7 +24,7 @@ use crate::document::Document;
 use crate::schema::{self, Source};
 use crate::spec::{Dataplane, Mesh, Zone, ZoneIngress};
 use crate::violation::{Violation, Violations, path};
-use crate::{Kind, SecretBytes, Spec};
+use crate::{Kind, SecretBytes, Spec, policy_scope};
 pub(crate) use meta::{MAX_LABELS, is_dns_label};
 
 /// The canonical spec of a valid document.
@@ -61,6 +61,9 @@ pub(crate) fn run(document: &Document, strict: bool) -> Validation {
     };
     if document.kind.info().is_target_ref_policy() {
         check_role(document, &mut report);
+        if let Err(violation) = policy_scope::check_reach(document.kind, &document.labels, &spec) {
+            report.reject(violation.field, violation.reason);
+        }
     }
     Validation { violations: report.violations, warnings: report.warnings, spec }
 }
@@ -153,8 +156,8 @@ fn check_typed(kind: Kind, parsed: ParsedSpec, strict: bool, report: &mut Report
 
 fn check_role(document: &Document, report: &mut Report) {
     let (labels, spec) = (&document.labels, Value::Object(document.spec.clone()));
-    match crate::policy_scope::role(labels, &spec) {
-        Ok(_) => report.warnings.extend(crate::policy_scope::role_warning(labels, &spec)),
+    match policy_scope::role(labels, &spec) {
+        Ok(_) => report.warnings.extend(policy_scope::role_warning(labels, &spec)),
         Err(violation) => report.reject(violation.field, violation.reason),
     }
 }

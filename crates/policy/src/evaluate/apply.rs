@@ -37,6 +37,7 @@ pub(crate) struct Apply<'a> {
     pub(crate) route: RouteContext,
     /// The merged configuration.
     pub(crate) conf: &'a serde_json::Value,
+    layers: &'a [Layer<'a>],
     winner: &'a Policy,
     origins: &'a Origins<'a>,
     notes: Vec<(&'a Policy, Severity, String)>,
@@ -62,16 +63,22 @@ impl<'a> Apply<'a> {
         self.winner.uses_from
     }
 
-    /// Returns whether a producer policy set `field`. Its author does not run the proxy.
-    pub(crate) fn is_set_by_producer(&self, field: &str) -> bool {
-        self.origin(field).role == PolicyRole::Producer
+    /// Returns the role of the policy that set `field`.
+    pub(crate) fn role(&self, field: &str) -> PolicyRole {
+        self.origin(field).role
     }
 
     /// Returns whether the policy that set `field` may send traffic to `service`. A producer may use
     /// only its own services, or it could call any other with the identity of its clients.
     pub(crate) fn may_route(&self, field: &str, service: &str) -> bool {
-        !self.is_set_by_producer(field)
-            || select::owns(self.origin(field), service, self.cx.services)
+        let policy = self.origin(field);
+        if policy.role != PolicyRole::Producer {
+            return true;
+        }
+
+        let merged = self.layers.iter().map(|(merged, _)| *merged);
+        select::owns(policy, service, self.cx.services)
+            && select::dissenting_zone(policy, service, merged, self.cx.services).is_none()
     }
 
     /// Reports that `field` does not have its intended effect.
@@ -126,8 +133,16 @@ impl<'a> Evaluation<'a> {
         while let Some(&(winner, _)) = layers.last() {
             let (conf, origins) = merge::merge(&layers);
             let (cx, protocol, route, notes) = (self.cx, self.protocol, self.route, Vec::new());
-            let mut apply =
-                Apply { cx, protocol, route, conf: &conf, winner, origins: &origins, notes };
+            let mut apply = Apply {
+                cx,
+                protocol,
+                route,
+                conf: &conf,
+                layers: &layers,
+                winner,
+                origins: &origins,
+                notes,
+            };
             if let Err(reason) = (winner.kind.apply)(&conf, &mut apply, target) {
                 let message = format!("not applied to {}: {reason}", self.subject);
                 let producer = layers.iter().rfind(|(by, _)| by.role == PolicyRole::Producer);

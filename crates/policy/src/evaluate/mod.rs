@@ -21,16 +21,22 @@ pub use select::{Selection, Selector};
 use crate::destination::{Destination, Protocol};
 use crate::kind::{Phase, PolicyKind};
 use crate::kinds::{Logging, MeshTracing};
+use crate::plan::Access;
 use crate::plan::{
     ClusterSettings, Collector, InboundPlan, OutboundPlan, ProxySettings, RetryRule, RuleId,
 };
 use crate::policy::{Item, Order, Policy};
+use crate::role::PolicyRole;
 use crate::services::{ServiceId, ServicePort, ServiceRef};
 use crate::target::{Labels, TargetKind, TargetRef};
 pub(crate) use apply::{Apply, Target};
 use apply::{Evaluation, RouteContext};
 use layers::{by_client, has_rule, is_for_service, service_layers};
 use merge::Layer;
+
+/// The most that the permissions of one inbound may take, which is about 2,500 callers.
+const MAX_PERMISSION_BYTES: usize = 256 << 10;
+const MAX_PERMISSION_MATCHERS: usize = 65_536;
 
 /// The targetRef kinds that were supported before MeshService.
 const FIRST_KINDS: [&str; 6] = [
@@ -67,6 +73,11 @@ pub trait Services {
     /// Returns whether the service has instances in this zone, and none of them is in `namespace`.
     fn runs_locally_outside(&self, service: &str, namespace: &str) -> bool;
 
+    /// Returns the zones besides `zone` that run the service, or none if `zone` is this one.
+    fn other_zones(&self, _service: &str, _zone: &str) -> Vec<Arc<str>> {
+        Vec::new()
+    }
+
     /// Returns the port that `service` stands for, unless it is a `kuma.io/service` tag.
     fn port(&self, _service: &str) -> Option<Arc<ServicePort>> {
         None
@@ -76,6 +87,16 @@ pub trait Services {
     fn resolve(&self, _reference: &ServiceRef) -> Option<Arc<str>> {
         None
     }
+}
+
+/// The items of one producer policy for one service.
+#[derive(Debug, Clone, Copy)]
+pub struct ProducerItems<'a> {
+    pub policy: &'a Policy,
+    /// The size of their configurations in JSON.
+    pub bytes: u64,
+    /// Whether they define routes, as opposed to settings that each route and cluster repeats.
+    pub is_route: bool,
 }
 
 /// The inputs of an evaluation besides the policies.
@@ -134,7 +155,12 @@ impl Selection {
             policy.kind.fail_closed.inspect(|fail_closed| fail_closed(&mut plan));
             evaluation.applied.insert(policy.kind.name, policy);
         }
+
+        let is_too_large = self.permission_bytes() > MAX_PERMISSION_BYTES;
         for kind in self.kinds() {
+            if is_too_large && kind.fail_closed.is_some() {
+                continue;
+            }
             let items =
                 self.items(
                     kind,
@@ -154,11 +180,43 @@ impl Selection {
                 evaluation.apply(layers, &mut Target::Inbound(client, &mut plan), place);
             }
         }
+
+        if is_too_large || plan.access.matchers() > MAX_PERMISSION_MATCHERS {
+            plan.access = Access::default();
+            let message = format!(
+                "all calls to {service:?} are denied, because its permissions exceed \
+                 {MAX_PERMISSION_BYTES} bytes or expand to more than {MAX_PERMISSION_MATCHERS} \
+                 matchers: select callers by a common tag, or use fewer Deny items in from"
+            );
+            let largest = self.permissions().max_by_key(|policy| (policy.bytes(), &policy.id));
+            if let Some(policy) = largest {
+                report.note(&policy.id, Severity::Skipped, message);
+            }
+        }
         plan
+    }
+
+    fn permissions(&self) -> impl Iterator<Item = &Policy> {
+        self.policies().filter(|policy| policy.kind.fail_closed.is_some())
+    }
+
+    /// Returns the total size of the permissions, which determines the cost of evaluating them.
+    pub fn permission_bytes(&self) -> usize {
+        self.permissions().map(Policy::bytes).sum()
     }
 
     /// Plans an outbound to `destination`, whose service this selection was made for.
     pub fn outbound(
+        &self,
+        destination: &Destination,
+        cx: Context<'_>,
+        report: &mut Report,
+    ) -> OutboundPlan {
+        let agreed = self.agreed(&destination.service, cx.services, report);
+        agreed.apply_to_outbound(destination, cx, report)
+    }
+
+    fn apply_to_outbound(
         &self,
         destination: &Destination,
         cx: Context<'_>,
@@ -215,17 +273,36 @@ impl Selection {
 
     /// Returns the settings of connections to `service`, which this selection was made for.
     pub fn cluster(&self, service: &str, cx: Context<'_>) -> ClusterSettings {
-        let (mut settings, mut report) = (ClusterSettings::OUTBOUND, Report::default());
+        let mut settings = ClusterSettings::OUTBOUND;
+        let mut report = Report::default();
+        let agreed = self.agreed(service, cx.services, &mut report);
+
         let protocol = cx.services.protocol(service).unwrap_or(Protocol::Tcp);
         let mut evaluation = Evaluation::new(cx, protocol, String::new(), &mut report);
-        for kind in self.kinds().into_iter().filter(|kind| kind.phase == Phase::Settings) {
+        for kind in agreed.kinds().into_iter().filter(|kind| kind.phase == Phase::Settings) {
             let layers =
-                service_layers(&self.items(kind, service, |policy| &policy.to), service, cx);
+                service_layers(&agreed.items(kind, service, |policy| &policy.to), service, cx);
             if !evaluation.is_overridden(&layers) {
                 evaluation.apply(layers, &mut Target::Cluster(&mut settings), None);
             }
         }
         settings
+    }
+
+    /// Returns the size of what each producer policy says about `service`.
+    pub fn producer_items(&self, service: &str, cx: Context<'_>) -> Vec<ProducerItems<'_>> {
+        let mut all = Vec::new();
+        for policy in self.policies().filter(|policy| policy.role == PolicyRole::Producer) {
+            let applies = |item: &&Item| {
+                item.target.kind == TargetKind::MeshHTTPRoute
+                    || is_for_service(&(policy, item), service, cx)
+            };
+            let sizes = policy.to.iter().filter(applies).map(|item| item.conf.to_string().len());
+            let bytes = sizes.sum::<usize>() as u64;
+            let is_route = policy.kind.phase == Phase::Routes;
+            all.push(ProducerItems { policy, bytes, is_route });
+        }
+        all
     }
 
     /// Returns the settings of the proxy that this selection was made for.

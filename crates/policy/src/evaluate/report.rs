@@ -43,6 +43,8 @@ pub struct Note {
 pub enum Severity {
     /// The policy cannot be applied as written. This is a problem of the proxy.
     Skipped,
+    /// The policy applies, but a part of it refers to something that is missing or unsuitable.
+    Incomplete,
     /// Another policy or rule takes its place, which may be intended.
     Overridden,
 }

@@ -3,8 +3,8 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use super::Services;
 use super::policies::ByName;
+use super::{Report, Services, Severity};
 use crate::destination::Destination;
 use crate::kind::Phase;
 use crate::policy::Policy;
@@ -29,8 +29,43 @@ pub struct Selector<'a> {
 pub struct Selection(pub(super) Vec<Arc<Policy>>);
 
 impl Selection {
-    pub fn policies(&self) -> impl Iterator<Item = &Policy> {
+    pub fn policies(&self) -> impl Iterator<Item = &Policy> + Clone {
         self.0.iter().map(|policy| &**policy)
+    }
+
+    /// Returns the selection without the policies for which `is_removed` holds.
+    #[must_use]
+    pub fn without(&self, is_removed: impl Fn(&Policy) -> bool) -> Self {
+        Self(self.0.iter().filter(|policy| !is_removed(policy)).cloned().collect())
+    }
+
+    /// Returns the policies that apply to `service`, and reports the producer policies that would
+    /// also configure calls to the instances of another zone.
+    pub(super) fn agreed(
+        &self,
+        service: &str,
+        services: &dyn Services,
+        report: &mut Report,
+    ) -> Self {
+        let mut agreed = Vec::new();
+        let mut disputed = Vec::new();
+        for policy in &self.0 {
+            match dissenting_zone(policy, service, self.policies(), services) {
+                Some(zone) => disputed.push((&policy.id, zone)),
+                None => agreed.push(policy.clone()),
+            }
+        }
+
+        // A selection is ordered by address, which differs between replicas.
+        disputed.sort();
+        for (policy, zone) in disputed {
+            let message = format!(
+                "not applied to traffic to {service:?}, which also runs in zone {zone}: create the \
+                 same policy there, or apply it on the global control plane"
+            );
+            report.note(policy, Severity::Skipped, message);
+        }
+        Self(agreed)
     }
 }
 
@@ -117,6 +152,22 @@ pub(super) fn owns(policy: &Policy, service: &str, services: &dyn Services) -> b
     // Without instances, only the name says whose service it is.
     services.runs_in(service, namespace, zone)
         || Destination::namespace_of(service) == Some(namespace) && !services.exists(service)
+}
+
+/// For a producer policy of another zone, returns a zone that also runs the service and has no equal
+/// policy among `others`. A zone must not decide what its clients send to the instances of another.
+pub(super) fn dissenting_zone<'a>(
+    policy: &Policy,
+    service: &str,
+    others: impl Iterator<Item = &'a Policy> + Clone,
+    services: &dyn Services,
+) -> Option<Arc<str>> {
+    let origin = policy.id.origin.zone().filter(|_| policy.role == PolicyRole::Producer)?;
+    let agrees = |zone: &Arc<str>| {
+        let mut own = others.clone().filter(|other| other.id.origin.zone() == Some(zone));
+        own.any(|other| other.has_same_effect(policy))
+    };
+    services.other_zones(service, origin).into_iter().find(|zone| !agrees(zone))
 }
 
 #[derive(Default)]

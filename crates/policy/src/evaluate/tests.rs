@@ -45,6 +45,7 @@ struct Fixture {
 
 /// Every service has HTTP instances, in zone `east` and in the namespace of its own name, except
 /// that `db` is TCP, `rpc` is gRPC and `ghost` has none. In `west`, `shared` is in another namespace.
+/// `twin` also runs in `north`.
 impl Services for Fixture {
     fn protocol(&self, service: &str) -> Option<Protocol> {
         match service {
@@ -61,7 +62,15 @@ impl Services for Fixture {
 
     fn runs_in(&self, service: &str, namespace: &str, zone: Option<&str>) -> bool {
         let home = Destination::namespace_of(service).unwrap_or(service);
-        self.exists(service) && home == namespace && zone.is_none_or(|zone| zone == "east")
+        let is_home = |zone| zone == "east" || service == "twin" && zone == "north";
+        self.exists(service) && home == namespace && zone.is_none_or(is_home)
+    }
+
+    fn other_zones(&self, service: &str, zone: &str) -> Vec<Arc<str>> {
+        if service != "twin" || zone == self.zone {
+            return Vec::new();
+        }
+        ["east", "north"].into_iter().filter(|other| *other != zone).map(Arc::from).collect()
     }
 
     fn runs_locally_outside(&self, service: &str, _: &str) -> bool {
@@ -88,8 +97,11 @@ impl Fixture {
                 labels: &labels.into_iter().collect(),
                 created: option("created").map_or(0, |time| time.parse().unwrap()),
             };
-            let policy = Policy::new(kind, meta, &yaml(spec).to_string().into()).unwrap();
-            all.insert(index, Arc::new(policy));
+            match Policy::new(kind, meta, &yaml(spec).to_string().into()) {
+                Ok(policy) => all.insert(index, Arc::new(policy)),
+                // A zone skips such a policy.
+                Err(violation) => assert!(violation.reason.contains("producer"), "{violation:?}"),
+            }
         }
         let tags = part(&yaml("{SERVICE: api, version: v1}"));
         Self { policies: all, zone: "east", labels: Labels::new(), ports: vec![8080], tags }

@@ -39,6 +39,7 @@ const MAX_LIFETIME: Duration = Duration::from_hours(10 * 365 * 24);
 
 /// A SPIFFE ID for some proxies, and optionally the CA that issues their certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
+#[schemars(extend("x-names" = "identity"))]
 pub struct MeshIdentity {
     /// The proxies. Of several matching identities, the one with the most labels applies, then the first
     /// by name.
@@ -203,6 +204,21 @@ impl MeshIdentity {
         .map_err(NoSpiffeId)
     }
 
+    /// Returns whether the identity can give a proxy in `mesh` an ID in `domain`.
+    pub fn may_use_trust_domain(&self, mesh: &str, domain: &str) -> bool {
+        const ANY: &str = "*";
+        let template = self.spiffe_id.trust_domain.as_deref().unwrap_or(DEFAULT_TRUST_DOMAIN);
+        let pattern = render(template, |variable| match variable {
+            Variable::Field("Mesh") => Some(mesh),
+            Variable::Field(_) | Variable::Label(_) => Some(ANY),
+        });
+        let Ok(pattern) = pattern else { return false };
+
+        let Some((prefix, rest)) = pattern.split_once(ANY) else { return pattern == domain };
+        let suffix = rest.rsplit(ANY).next().unwrap_or_default();
+        domain.strip_prefix(prefix).is_some_and(|rest| rest.ends_with(suffix))
+    }
+
     fn render<'a>(
         &self,
         is_pod: bool,
@@ -232,6 +248,13 @@ impl Identities {
     /// Returns the name under which an identity's CA is stored, next to the Mesh's backends.
     pub fn backend(name: &str) -> String {
         format!("identity.{name}")
+    }
+
+    /// Returns whether the proxies of `mesh` can have IDs in `domain`. A MeshTrust for such a domain
+    /// would let its CAs impersonate them.
+    pub fn is_own_trust_domain(&self, mesh: &str, domain: &str) -> bool {
+        domain == mesh
+            || self.0.values().any(|identity| identity.may_use_trust_domain(mesh, domain))
     }
 
     /// Returns the backends of all identities with a CA.

@@ -25,6 +25,7 @@ const NAME_CONSTRAINTS: [u8; 8] = [6, 3, 0x55, 0x1d, 0x1e, 1, 1, 0xff];
 /// SPIFFE IDs.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(extend("x-names" = "identity"))]
 pub struct MeshTrust {
     /// The trust domain. The CAs are trusted for no other.
     #[schemars(extend("format" = "hostname", "examples" = ["partner.example.com"]))]

@@ -120,7 +120,7 @@ struct OpenTelemetry {
     attributes: Vec<Entry>,
     /// The body of each record: text with operators, or an OpenTelemetry AnyValue that consists of
     /// `stringValue`, `kvlistValue` and `arrayValue`. Defaults to Kuma's plain format.
-    #[schemars(extend("examples" = ["%RESPONSE_CODE%"]))]
+    #[schemars(extend("x-names" = "log-format", "examples" = ["%RESPONSE_CODE%"]))]
     body: Option<Value>,
     #[serde(flatten)]
     collector: CollectorRef,
@@ -255,30 +255,10 @@ impl Backend {
 }
 
 impl MeshAccessLog {
-    fn to_plan(&self, cx: &mut Apply<'_>) -> Result<Vec<AccessLog>, String> {
-        let sinks: Vec<_> =
-            self.backends.iter().filter_map(|backend| backend.to_sink(cx)).collect();
-        let log = |mut sink| {
-            if cx.is_set_by_producer("backends") && accesses_host(&mut sink) {
-                return Err("at its clients, a producer policy may only log to /dev/stdout, \
-                    without %ENVIRONMENT% or control characters"
-                    .to_owned());
-            }
-            Ok(AccessLog { sink, filter: LogFilter::All })
-        };
-        sinks.into_iter().map(log).collect()
+    fn to_plan(&self, cx: &mut Apply<'_>) -> Vec<AccessLog> {
+        let sinks = self.backends.iter().filter_map(|backend| backend.to_sink(cx));
+        sinks.map(|sink| AccessLog { sink, filter: LogFilter::All }).collect()
     }
-}
-
-/// Returns whether a log uses the proxy's file system, network or environment, or can forge lines
-/// of the agent's output.
-fn accesses_host(sink: &mut LogSink) -> bool {
-    let mut found = !matches!(sink, LogSink::File(path, _) if path == "/dev/stdout");
-    sink.for_each_text(&mut |text| {
-        found |= log_format::reads_environment(text)
-            || text.contains(|c: char| c.is_control() && c != '\t');
-    });
-    found
 }
 
 impl PolicyType for MeshAccessLog {
@@ -296,12 +276,12 @@ impl PolicyType for MeshAccessLog {
     type Inbound = Self;
 
     fn outbound(conf: &Self, cx: &mut Apply<'_>, plan: &mut OutboundPlan) -> Applied {
-        plan.logs = conf.to_plan(cx)?;
+        plan.logs = conf.to_plan(cx);
         Ok(())
     }
 
     fn route(conf: &Self, cx: &mut Apply<'_>, route: &mut RoutePlan) -> Applied {
-        route.logs = cx.route.is_targeted.then(|| conf.to_plan(cx)).transpose()?;
+        route.logs = cx.route.is_targeted.then(|| conf.to_plan(cx));
         Ok(())
     }
 
@@ -311,7 +291,7 @@ impl PolicyType for MeshAccessLog {
         cx: &mut Apply<'_>,
         plan: &mut InboundPlan,
     ) -> Applied {
-        for AccessLog { sink, .. } in conf.to_plan(cx)? {
+        for AccessLog { sink, .. } in conf.to_plan(cx) {
             // A call that meets several matches is written to a sink once.
             let index = plan.logs.iter().position(|log| log.sink == sink).unwrap_or_else(|| {
                 plan.logs.push(AccessLog { sink, filter: LogFilter::Clients(Vec::new()) });

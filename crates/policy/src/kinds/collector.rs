@@ -14,6 +14,7 @@ const OTLP_PORT: u16 = 4317;
 
 /// An OpenTelemetry collector that MeshTrace, MeshMetric and MeshAccessLog select by its labels.
 #[derive(Debug, Deserialize, JsonSchema)]
+#[schemars(extend("x-names" = "collector"))]
 pub struct OpenTelemetryBackend {
     /// Where the collector listens.
     #[serde(default)]
@@ -78,6 +79,7 @@ pub(super) struct CollectorRef {
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
+#[schemars(extend("x-names" = "address"))]
 struct BackendRef {
     /// The kind of the resource.
     #[serde(rename = "kind")]
@@ -111,7 +113,7 @@ impl CollectorRef {
             all.find(|(own, _)| labels.iter().all(|(key, value)| own.get(key) == Some(value)));
         if found.is_none() {
             let message = format!("no MeshOpenTelemetryBackend has the labels {labels:?}");
-            cx.note("backends", Severity::Skipped, message);
+            cx.note("backends", Severity::Incomplete, message);
         }
         found.map(|(_, collector)| collector.clone())
     }

@@ -14,7 +14,6 @@ use crate::evaluate::{Apply, Severity};
 use crate::kind::{Applied, Conf, PolicyType, Section, Shape, Usage};
 use crate::plan::{ClusterSettings, HealthCheck, HealthProbe, OutboundPlan};
 use crate::schema::formats::Percent;
-use crate::schema::log_format;
 use crate::violation::Field;
 
 /// The checks. The block for the service's protocol is used, and `tcp` if that one is disabled.
@@ -182,18 +181,6 @@ impl MeshHealthCheck {
             }),
         }
     }
-
-    /// Returns whether the check writes to a file of its proxy's host or reads its environment.
-    fn accesses_host(&self, cx: &Apply<'_>) -> bool {
-        let headers = self.http.iter().flat_map(|http| http.request_headers_to_add.to_plan());
-        let is_producers = ["set", "add"]
-            .iter()
-            .any(|it| cx.is_set_by_producer(&format!("http.requestHeadersToAdd.{it}")));
-        cx.is_set_by_producer("eventLogPath")
-            && self.schedule.event_log_path.as_ref().is_some_and(|it| it != "/dev/stdout")
-            || is_producers
-                && headers.into_iter().any(|header| log_format::reads_environment(&header.value))
-    }
 }
 
 impl PolicyType for MeshHealthCheck {
@@ -222,12 +209,6 @@ impl PolicyType for MeshHealthCheck {
     }
 
     fn cluster(conf: &Self, cx: &mut Apply<'_>, cluster: &mut ClusterSettings) -> Applied {
-        if conf.accesses_host(cx) {
-            return Err(
-                "a producer policy may only log to /dev/stdout, and may not use %ENVIRONMENT%"
-                    .to_owned(),
-            );
-        }
         if let Some(probe) = conf.probe(cx.protocol) {
             conf.schedule.apply(
                 probe,

@@ -99,9 +99,10 @@ struct Application {
     #[schemars(length(max = 63))]
     name: Option<String>,
     /// An IP address. Defaults to the proxy's.
+    #[schemars(extend("x-names" = "address"))]
     address: Option<String>,
     /// The application's port.
-    #[schemars(range(min = 1), extend("examples" = [8080]))]
+    #[schemars(range(min = 1), extend("x-names" = "local-port", "examples" = [8080]))]
     port: u16,
     /// Defaults to /metrics.
     #[schemars(extend("format" = "request-target"))]

@@ -26,6 +26,7 @@ mod trace;
 pub use collector::OpenTelemetryBackend;
 pub use legacy::log::{Logging, LoggingBackend};
 pub use legacy::trace::{MeshTracing, TracingBackend};
+pub use load_balancing::{HashTable, hash_tables};
 
 use crate::kind::PolicyKind;
 use crate::services::SpecType;

@@ -36,7 +36,7 @@ struct Match {
     /// The form of the value.
     r#type: MatchType,
     /// A DNS name that may start with `*.`, an IP address, or a network.
-    #[schemars(extend("examples" = ["api.example.com"]))]
+    #[schemars(extend("x-names" = "address", "examples" = ["api.example.com"]))]
     value: String,
     /// Defaults to all ports.
     #[schemars(range(min = 1))]

@@ -24,6 +24,7 @@ pub(super) struct MeshProxyPatch {
 /// One change, with exactly one field.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(extend("x-names" = "code"))]
 pub(super) struct Modification<O> {
     /// Changes clusters.
     cluster: Option<Change<O>>,

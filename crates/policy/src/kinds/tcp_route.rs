@@ -72,7 +72,7 @@ impl PolicyType for MeshTcpRoute {
                 Err(reference) => format!("{reference} does not exist"),
             };
             let message = format!("backend {reason}, so its connections are closed");
-            cx.note(FIELD, Severity::Skipped, message);
+            cx.note(FIELD, Severity::Incomplete, message);
             (None, backend.weight())
         });
         plan.backends = backend::combine(shares);

@@ -1,6 +1,7 @@
 //! The callers that an inbound accepts over mTLS.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::SERVICE_TAG;
 use crate::policy::PolicyName;
@@ -11,7 +12,7 @@ use crate::tags::Tags;
 pub enum Client {
     Any,
     /// Matches clients that have all of these tags, which may include the service tag.
-    Tagged(Tags),
+    Tagged(Arc<Tags>),
     /// Matches this SPIFFE ID and, if `is_prefix` is set, any ID that extends it by whole path
     /// segments.
     Spiffe {
@@ -127,6 +128,18 @@ impl Access {
 
     pub(crate) fn add_rule(&mut self, client: Client, decision: Decision) {
         self.rules.push(AccessRule { client, decision });
+    }
+
+    /// Returns a bound on the number of matchers in [`allowed`](Self::allowed). Each `from` item repeats
+    /// the later ones that have another decision.
+    pub fn matchers(&self) -> usize {
+        let mut earlier = [0; 3];
+        let mut matchers = self.rules.len();
+        for (index, item) in self.from_items.iter().enumerate() {
+            matchers += 1 + index - earlier[item.decision as usize];
+            earlier[item.decision as usize] += 1;
+        }
+        matchers
     }
 
     /// Returns the clients that are allowed unless they are also [denied](Self::denied).

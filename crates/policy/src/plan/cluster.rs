@@ -194,6 +194,21 @@ pub enum LoadBalancer {
     Maglev(Option<u64>),
 }
 
+impl LoadBalancer {
+    /// Returns the most memory that the algorithm's hash table takes in Envoy, for one cluster.
+    pub fn table_bytes(self) -> u64 {
+        const RING_ENTRY_BYTES: u64 = 48;
+        const MAGLEV_ENTRY_BYTES: u64 = 8;
+        const DEFAULT_MAGLEV_SIZE: u64 = 65_537;
+
+        match self {
+            Self::RoundRobin | Self::LeastRequest { .. } | Self::Random => 0,
+            Self::RingHash { max_size, .. } => max_size * RING_ENTRY_BYTES,
+            Self::Maglev(size) => size.unwrap_or(DEFAULT_MAGLEV_SIZE) * MAGLEV_ENTRY_BYTES,
+        }
+    }
+}
+
 /// A part of a request that selects its instance.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct HashPolicy {

@@ -1,6 +1,7 @@
 //! Access logs.
 
 use super::{Client, Collector};
+use crate::capability::{format_accesses_host, is_host_file};
 use crate::schema::log_format;
 
 /// An access log of an inbound or outbound.
@@ -102,7 +103,14 @@ impl AccessLog {
 }
 
 impl LogSink {
-    pub(crate) fn for_each_text(&mut self, visit: &mut impl FnMut(&mut String)) {
+    /// Returns whether the log writes a file of its proxy's host, or reads the proxy's environment.
+    pub fn accesses_host(&self) -> bool {
+        let mut found = matches!(self, Self::File(path, _) if is_host_file(path));
+        self.clone().for_each_text(&mut |text| found |= format_accesses_host(text));
+        found
+    }
+
+    fn for_each_text(&mut self, visit: &mut impl FnMut(&mut String)) {
         match self {
             Self::File(_, format) | Self::Tcp(_, format) => format.value.for_each_text(visit),
             Self::OpenTelemetry { body, attributes, .. } => {

@@ -46,8 +46,10 @@ impl Items {
             }
             Shape::LegacyInbound { .. } => {
                 let sources: Vec<TagSelector> = part(&spec["sources"]);
-                parsed.inbound =
-                    only(conf, sources.into_iter().map(|it| Client::Tagged(it.tags)).collect());
+                parsed.inbound = only(
+                    conf,
+                    sources.into_iter().map(|it| Client::Tagged(it.tags.into())).collect(),
+                );
             }
             Shape::Legacy { conf: Some(_) } => parsed.to = only(conf, Vec::new()),
             Shape::Legacy { conf: None } => {

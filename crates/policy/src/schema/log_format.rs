@@ -160,6 +160,15 @@ pub(crate) fn reads_environment(format: &str) -> bool {
     format.contains("%ENVIRONMENT(")
 }
 
+/// Counts the operators that can copy a large part of a request or response.
+pub(crate) fn copying_operators(text: &str) -> usize {
+    let operators = parse(text).map(|(operators, _)| operators).unwrap_or_default();
+    let copies = |Operator { name, argument, .. }: &Operator<'_>| {
+        argument.is_some() || *name == "PATH" || name.contains("CERT")
+    };
+    operators.iter().filter(|(_, operator)| copies(operator)).count()
+}
+
 /// Returns whether a header value has an operator that Envoy rewrites before it parses the value.
 /// The rewrite ignores `%%` and decodes JSON escapes, so it could produce any other operator.
 pub(crate) fn has_legacy_operator(value: &str) -> bool {

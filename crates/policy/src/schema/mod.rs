@@ -4,6 +4,7 @@
 //! are in `Conf::validate`. Besides the standard keywords, schemas use:
 //!
 //! - `format`: one of the formats in [`formats`].
+//! - `x-names`: the [`FieldType`](crate::capability::FieldType) of a field that needs a capability.
 //! - `x-positive`: the duration must not be zero.
 //! - `x-unsupported`: Kuma has this field, and Higuma rejects it for this reason.
 //! - `x-unsupported-values`: the same for values of an enum.

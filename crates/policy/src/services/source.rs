@@ -39,6 +39,7 @@ impl Source {
 pub(crate) struct DataSource {
     /// The name of a Secret in the mesh.
     #[schemars(length(min = 1, max = 253), extend("format" = "name", "examples" = ["key"]))]
+    #[schemars(extend("x-names" = "secret"))]
     secret: Option<String>,
     /// The data in base64. Everyone who can read this resource can read it.
     #[schemars(extend("format" = "base64"))]
@@ -75,6 +76,7 @@ struct SecretRef {
     _kind: SecretKind,
     /// The name of a Secret in the mesh.
     #[schemars(length(min = 1, max = 253), extend("format" = "name", "examples" = ["key"]))]
+    #[schemars(extend("x-names" = "secret"))]
     name: String,
 }
 

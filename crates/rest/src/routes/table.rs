@@ -71,6 +71,9 @@ fn server() -> Vec<Route> {
         get("/_credentials", AnyRead, "List expiring and rejected credentials")
             .returns(Content::of::<Notices>())
             .to(expiry::list),
+        get("/_quotas", AnyRead, "List the quotas and their use")
+            .returns(Content::of::<higuma_api::quota::QuotaUsages>())
+            .to(crate::quota::list),
         get("/_progress", ZONES, "Get the propagation of changes")
             .returns(Content::of::<Propagation>())
             .to(progress::progress),

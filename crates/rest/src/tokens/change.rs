@@ -76,7 +76,8 @@ pub(super) async fn change(
             preconditions: Vec::new(),
             checks,
             operations,
-            options: WriteOptions { quota: Some(api.quota), ..WriteOptions::default() },
+            // No quota applies, so that a revocation always gets through. Keys and lists are bounded.
+            options: WriteOptions::default(),
         };
         match api.store.write_with_origin(&transaction, &origin).await {
             Ok(version) => return Ok(respond(version)),

@@ -44,6 +44,7 @@ pub(crate) async fn plan(call: Call) -> Result<ApiResponse, ApiError> {
         .map_err(|it| invalid(vec![violation("", it.body_text())]))?;
     let PlanQuery { strict, shadow } = query.0;
     let body: serde_json::Value = body::parse(&parts, body).await?;
+    let bytes = body.to_string().len();
     let limit = if caller.is_admin() { MAX_BULK_OPERATIONS } else { MAX_OPERATIONS };
     let ops = match shadow.is_some() && body == serde_json::json!({"operations": []}) {
         true => Vec::new(),
@@ -58,6 +59,7 @@ pub(crate) async fn plan(call: Call) -> Result<ApiResponse, ApiError> {
     });
     missing.map_or(Ok(()), |reason| Err(ApiError::forbidden(&caller, reason)))?;
 
+    let _turn = api.start_change(&caller, bytes).await?;
     let before =
         api.store.read(Consistency::Linearizable).await.map_err(|error| (ACTION, error))?;
     shadow.as_ref().map(|mesh| read::require_mesh(&before, mesh)).transpose()?;
@@ -65,8 +67,13 @@ pub(crate) async fn plan(call: Call) -> Result<ApiResponse, ApiError> {
     let mut after = Snapshot::clone(&before);
     if !ops.is_empty() {
         let query = Query { dry_run: true, strict, disable_mtls: true, bulk: false };
-        let request =
-            TransactionRequest { ops, query, idempotency_key: None, origin: Origin::default() };
+        let request = TransactionRequest {
+            caller: caller.clone(),
+            ops,
+            query,
+            idempotency_key: None,
+            origin: Origin::default(),
+        };
         let admitted = request.plan(&api, &before, now()).await?;
         plan.operations = admitted.preview(&request, &before)?.0;
         (after, plan.warnings) = (admitted.after, admitted.warnings);

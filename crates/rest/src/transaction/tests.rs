@@ -46,7 +46,8 @@ async fn api(dir: &tempfile::TempDir) -> Api {
         role: Role::Global,
         authority: Arc::new(FakeAuthority),
         progress: Arc::new(NoProgress),
-        quota: 4_000,
+        quotas: Arc::new(higuma_model::Quotas::new(4_000, Vec::new())),
+        safe_mode: false,
         loopback: Loopback::Denied,
         localhost_is_admin: true,
         local_credential: None,
@@ -90,6 +91,7 @@ fn parse_request(operations: &[Value]) -> TransactionRequest {
         query: Query::default(),
         idempotency_key: None,
         origin: Default::default(),
+        caller: Caller::local_admin(),
     }
 }
 
@@ -147,7 +149,9 @@ async fn transaction_matches_sequential_writes_or_fails() {
                         "rejected only when applied individually: {:?}",
                         error
                     );
-                    prop_assert!(after.bytes() <= api.quota || after.bytes() <= before.bytes());
+                    prop_assert!(
+                        after.bytes() <= api.quotas.total() || after.bytes() <= before.bytes()
+                    );
                 }
                 (Err(error), Some((index, _))) => {
                     let path = format!("operations[{index}]");
@@ -215,15 +219,7 @@ fn admit_single(
     request: &TransactionRequest,
 ) -> Result<higuma_model::AdmittedChange, Rejection> {
     let now = Timestamp(snapshot.version().cast_signed());
-    let admission = Admission {
-        snapshot,
-        role: &api.role,
-        id: snapshot.request_id(now, 0),
-        now,
-        strict: true,
-        disable_mtls: false,
-        loopback: api.loopback,
-    };
+    let admission = Admission::new(snapshot, &api.role, snapshot.request_id(now, 0), now);
     let op = &request.ops[0];
     let mut admitted = match &op.change {
         Change::Put { document, .. } => admission.put(document.clone(), None)?,
@@ -289,6 +285,7 @@ async fn check_outdated_admission(role: Role, operations: &[Value]) {
             ops,
             query: Query::default(),
             idempotency_key: None,
+            caller: Caller::local_admin(),
             origin,
         });
     }
@@ -302,7 +299,7 @@ async fn check_outdated_admission(role: Role, operations: &[Value]) {
     for outdated in nearby_states(&api, &empty, &requests) {
         let later_states = nearby_states(&api, &outdated, &requests);
         for (index, request) in requests.iter().enumerate() {
-            let Some(checks) = read_set(&outdated, &api.role, &request.intents()) else { continue };
+            let Some(checks) = read_set(&outdated, &request.intents()) else { continue };
             let Ok(admitted) = admit_single(&api, &outdated, request) else { continue };
             let Some(mut transaction) = admitted.transaction else { continue };
             transaction.checks.extend(checks);

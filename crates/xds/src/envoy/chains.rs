@@ -39,6 +39,14 @@ pub(super) struct History {
     timeouts: Vec<Timeouts>,
     #[serde(rename = "p", skip_serializing_if = "Option::is_none")]
     permitted: Option<Permitted>,
+    /// See [`ListenerPlan::denied_servers`](crate::plan::ListenerPlan). Part of the plaintext chain's
+    /// name, because no other proxy could close the connections to an external server.
+    #[serde(rename = "d", default, skip_serializing_if = "is_zero")]
+    denied_servers: usize,
+}
+
+fn is_zero(number: &usize) -> bool {
+    *number == 0
 }
 
 /// The idle and request header timeouts in milliseconds (0: none), which routes cannot carry.
@@ -56,7 +64,11 @@ impl History {
             Limit::Never => 0,
         };
         let timeouts = Timeouts(millis(plan.idle), millis(plan.request_headers));
-        Self { generation: 0, timeouts: vec![timeouts], permitted }
+        Self { generation: 0, timeouts: vec![timeouts], permitted, denied_servers: 0 }
+    }
+
+    pub(super) fn with_denied_servers(self, denied_servers: usize) -> Self {
+        Self { denied_servers, ..self }
     }
 
     fn parse(version: &str) -> Option<Self> {
@@ -93,6 +105,9 @@ impl History {
         for chain in std::mem::take(&mut listener.filter_chains) {
             let (name, current) = match chain.transport_socket {
                 Some(_) => (format!("mtls-{}", self.generation), &mut mtls),
+                None if self.denied_servers > 0 => {
+                    (format!("plaintext-denied-{}", self.denied_servers), &mut plaintext)
+                }
                 None => ("plaintext".to_owned(), &mut plaintext),
             };
             let chain = FilterChain { name, ..chain };
@@ -191,6 +206,12 @@ pub(crate) fn close_reason(earlier: &Encoded, desired: &Arc<Encoded>) -> Option<
     if *earlier == **desired || earlier.refs().is_placeholder || desired.refs().is_placeholder {
         return None;
     }
+    // A denied caller has no permitted connections to lose.
+    let histories = History::parse_both(earlier.version(), desired.version());
+    if histories.is_some_and(|(earlier, later)| earlier.denied_servers != later.denied_servers) {
+        return None;
+    }
+
     let later = successor(desired, earlier.version());
     if revokes_access(earlier.version(), later.version()) {
         return Some(CloseReason::AccessRevoked);

@@ -112,7 +112,10 @@ fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
 
 /// Returns the endpoint of a server, and adds its TLS settings to the cluster.
 fn server(cluster: &mut pb::Cluster, server: &Server, is_http2: bool) -> eds::LbEndpoint {
-    let mut endpoint = lb_endpoint(&server.host, server.port);
+    let mut endpoint = match &server.filtered_name {
+        Some(name) => filtered_endpoint(server, name),
+        None => lb_endpoint(&server.host, server.port),
+    };
     let Some(socket) = tls::external(server, is_http2) else { return endpoint };
     let name = cluster.transport_socket_matches.len().to_string();
     let label = Struct { fields: [("server".to_owned(), text_value(name.clone()))].into() };
@@ -198,6 +201,19 @@ fn http_options(pool: &HttpPool, pings: bool) -> (String, Any) {
 
 fn lb_endpoint(host: &str, port: u16) -> eds::LbEndpoint {
     let host = eds::Endpoint { address: Some(address(host, port)), ..Default::default() };
+    eds::LbEndpoint {
+        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host)),
+        ..Default::default()
+    }
+}
+
+/// Returns an endpoint that the agent resolves. Requests still get the server's own name as their host.
+fn filtered_endpoint(server: &Server, name: &str) -> eds::LbEndpoint {
+    let host = eds::Endpoint {
+        address: Some(address(name, server.port)),
+        hostname: server.host.clone(),
+        ..Default::default()
+    };
     eds::LbEndpoint {
         host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host)),
         ..Default::default()

@@ -49,7 +49,8 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
                 conf.tracing.iter().map(|(tracing, _)| names::collector(&tracing.collector).into());
             let refs = References::clusters(access_log::clusters(&conf.logs).chain(tracing));
             let refs = References { routes: vec![conf.route.clone()], ..refs };
-            chains::encode(listener, &History::http(&conf.connection, permitted()), refs)
+            let history = History::http(&conf.connection, permitted());
+            chains::encode(listener, &history.with_denied_servers(plan.denied_servers), refs)
         }
         Handler::Tcp { rbac, proxy, ecds } => {
             let mut refs = References::default();
@@ -61,7 +62,8 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
                 .access_log
                 .extend((plan.direction == Direction::Inbound).then(failures::tcp_inbound));
             // Without ECDS, any change of the rules replaces the chain.
-            chains::encode(listener, &History::tcp(ecds.then(permitted).flatten()), refs)
+            let history = History::tcp(ecds.then(permitted).flatten());
+            chains::encode(listener, &history.with_denied_servers(plan.denied_servers), refs)
         }
         Handler::Direct(proxy) => {
             let mut refs = References::default();

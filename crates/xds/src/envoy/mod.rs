@@ -39,7 +39,7 @@ use higuma_model::hostname::Hostname;
 
 use crate::cache::Shared;
 use crate::config::{Config, Encoded, NamedResource, References, ResourceType, ResourceUpdate};
-use crate::plan::{HostnamePlan, ListenerPlan, ProxyPlan};
+use crate::plan::{ClusterPlan, HostnamePlan, ListenerPlan, ProxyPlan, RouteTable};
 use crate::proxy::Identity;
 use crate::world::Endpoints;
 
@@ -56,6 +56,16 @@ pub(crate) fn config(plan: &ProxyPlan, identities: &[(Arc<str>, Identity)]) -> C
         filters: plan.filters.iter().map(|plan| plan.encoded(filter::encode)).collect(),
         hostnames: plan.hostnames.iter().map(|plan| plan.encoded(hostname)).collect(),
     }
+}
+
+/// Encodes a cluster and, if it carries HTTP, its route table.
+pub(crate) fn cluster_and_routes(
+    cluster: &Shared<ClusterPlan>,
+    routes: Option<&Shared<RouteTable>>,
+) -> Vec<Arc<Encoded>> {
+    let mut resources = vec![cluster.encoded(cluster::encode).1];
+    resources.extend(routes.map(|routes| routes.encoded(route::encode).1));
+    resources
 }
 
 fn hostname(HostnamePlan { name, address }: &HostnamePlan) -> NamedResource {

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use envoy_types::pb::google::protobuf::Any;
-use higuma_model::{Key, Kind};
+use higuma_model::Capability;
 use higuma_policy::plan::{Operation, Patch, PatchChange, PatchTarget};
 use higuma_policy::{Tags, envoy_json};
 
@@ -21,7 +21,7 @@ pub use status::PatchStatus;
 
 use crate::config::{Config, Encoded, References, ResourceType, digest};
 use crate::envoy::chains;
-use crate::plan::{Direction, Discovery, Handler, ListenerPlan, ProxyPlan};
+use crate::plan::{Direction, Discovery, Handler, ListenerPlan, ProxyPlan, policy_key};
 use crate::proxy::{Problem, Proxy};
 
 /// A hash of a patch, including its policy.
@@ -240,6 +240,9 @@ fn added(id: &PatchId, patch: &Patch) -> Option<(Arc<str>, Arc<Encoded>)> {
 
 /// Applies a sidecar's patches to its configuration, and reports those that are skipped.
 pub(crate) fn apply(proxy: &Proxy, plan: &mut ProxyPlan, config: &mut Config) -> Vec<Patched> {
+    if !proxy.host.allows(Capability::Code) {
+        return Vec::new();
+    }
     let Some(whole) = plan.whole.clone().filter(|whole| !whole.settings.patches.is_empty()) else {
         return Vec::new();
     };
@@ -286,12 +289,8 @@ pub(crate) fn apply(proxy: &Proxy, plan: &mut ProxyPlan, config: &mut Config) ->
         let Some(reason) = rejected.or_else(|| failed.get(id).map(ToString::to_string)) else {
             continue;
         };
-        let kind: Kind = patch.policy.kind.parse().expect("invariant: every policy has a Kind");
         let message = format!("a change of a {:?} is skipped: {reason:.500}", patch.target);
-        plan.report(Problem::new(
-            &Key::new(kind, proxy.key.mesh(), &patch.policy.stored_name),
-            message,
-        ));
+        plan.report(Problem::skipped(&policy_key(proxy.key.mesh(), &patch.policy), message));
     }
     patched
 }

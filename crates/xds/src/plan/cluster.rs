@@ -135,7 +135,10 @@ impl ClusterPlan {
 
     /// Returns the cluster for an allowed destination outside the mesh. The proxy resolves an exact name
     /// itself, so that a client cannot claim that name for another address.
-    pub(super) fn outside(PassthroughMatch { host, port, protocol }: &PassthroughMatch) -> Self {
+    pub(super) fn outside(
+        PassthroughMatch { host, port, protocol }: &PassthroughMatch,
+        proxy: &crate::proxy::Proxy,
+    ) -> Self {
         let is_http2 = protocol.is_http().then_some(*protocol != PassthroughProtocol::Http);
         let name = format!(
             "meshpassthrough:{}",
@@ -144,8 +147,14 @@ impl ClusterPlan {
         let mut cluster = match (host, port) {
             (Host::Name(host), Some(port)) if !host.starts_with('*') => {
                 let cluster = Self::original_destination(&format!("{name}:{host}:{port}").into());
-                let server =
-                    Server { host: host.clone(), port: *port, priority: 0, tls: None, roots: None };
+                let server = Server {
+                    host: host.clone(),
+                    port: *port,
+                    priority: 0,
+                    tls: None,
+                    roots: None,
+                    filtered_name: proxy.host.filtered_name(host, proxy.key.mesh()),
+                };
                 Self { discovery: Discovery::Servers(vec![server]), ..cluster }
             }
             _ => Self::original_destination(&name.into()),

@@ -8,20 +8,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use higuma_model::Key;
 use higuma_model::spec::Tags;
-use higuma_policy::plan::{ClusterSettings, TlsParams, UNDELIVERED_HEADER};
+use higuma_model::{Key, Metric, QuotaScope, quota_remedy};
+use higuma_policy::plan::{Access, ClusterSettings, LoadBalancer, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::{Context, Labels, Report, subset_tags};
 
 use super::inbound::{route_to, routes};
+use super::producers::CLUSTER_BYTES;
 use super::{
-    Authorization, ClusterPlan, Direction, EgressChain, FilterKind, FilterPlan, Handler, HttpPlan,
-    ListenerPlan, PRIVATE_HEADERS, ProxyPlan, RouteTable, WholeProxy,
+    Authorization, ClusterPlan, Direction, Discovery, EgressChain, FilterKind, FilterPlan, Handler,
+    HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan, RouteTable, WholeProxy,
 };
 use crate::cache::Shared;
-use crate::names;
 use crate::proxy::{Problem, Proxy};
 use crate::world::{Fallback, MeshWorld, Preference, Service, World};
+use crate::{envoy, names};
+
+/// Estimates of Envoy's memory for a server, for its TLS context with a host's CAs, and for a matcher
+/// of a permission.
+const SERVER_BYTES: u64 = 8 << 10;
+const TLS_CONTEXT_BYTES: u64 = 280 << 10;
+const MATCHER_BYTES: u64 = 1 << 10;
+
+/// What one health check per second is charged as. Envoy runs those of all meshes on one thread.
+const HEALTH_CHECK_BYTES: u64 = 256 << 10;
 
 /// The state of an egress's plan while the meshes are added.
 struct Egress<'a> {
@@ -33,6 +43,8 @@ struct Egress<'a> {
     chains: BTreeMap<Arc<str>, EgressChain>,
     /// The original spelling of each chain's SNI. Envoy ignores case.
     spellings: BTreeMap<Arc<str>, String>,
+    /// The memory that the external services of each mesh take so far.
+    bytes_by_mesh: BTreeMap<Arc<str>, u64>,
 }
 
 /// Plans a zone egress. It serves every mesh with mTLS, so that a mesh can start or stop using it at once.
@@ -42,8 +54,15 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
     let Some(own) = world.egresses().iter().find(|egress| egress.key == proxy.key) else {
         return plan;
     };
-    let (passthrough, chains, spellings) = Default::default();
-    let mut egress = Egress { world, proxy, plan, passthrough, chains, spellings };
+    let mut egress = Egress {
+        world,
+        proxy,
+        plan,
+        passthrough: BTreeMap::new(),
+        chains: BTreeMap::new(),
+        spellings: BTreeMap::new(),
+        bytes_by_mesh: BTreeMap::new(),
+    };
     for (_, mesh) in world.meshes().filter(|(_, mesh)| mesh.mtls.takes_tls) {
         // Only policies for the whole mesh select a proxy without a name, labels or inbounds.
         let (labels, zone) = (Labels::new(), world.zone());
@@ -108,6 +127,25 @@ impl Egress<'_> {
         None
     }
 
+    /// Adds `bytes` to the memory of a mesh. Returns false, and reports `service`, if they do not fit.
+    fn charge(&mut self, mesh: &Arc<str>, service: &Key, bytes: u64) -> bool {
+        let limit = self.world.quotas().limit(QuotaScope::Mesh, mesh, Metric::ProxyMemory);
+        let limit = limit.unwrap_or(u64::MAX);
+        let used = self.bytes_by_mesh.entry(mesh.clone()).or_default();
+        if *used + bytes <= limit {
+            *used += bytes;
+            return true;
+        }
+
+        let message = format!(
+            "gets no traffic through the egress, where the external services of mesh {mesh} would \
+             take more than {limit} bytes: use fewer endpoints or health checks, or smaller hash tables, or else {}",
+            quota_remedy(QuotaScope::Mesh, mesh, Metric::ProxyMemory)
+        );
+        self.plan.report(Problem::skipped(service, message));
+        false
+    }
+
     /// Adds the filter chain for a subset's servers. The egress acts as their sidecar.
     fn add_external(
         &mut self,
@@ -123,8 +161,7 @@ impl Egress<'_> {
         let Some(sni) = self.claim(names::sni(mesh_name, &service.name, tags), &first.key) else {
             return;
         };
-        // No SNI of a passthrough route ends like this, so a client cannot select the cluster directly.
-        let name = Arc::<str>::from(format!("external|{sni}|"));
+        let name = Arc::<str>::from(names::at_egress(&sni));
         let mut report = |problem: Problem| self.plan.report(problem);
         problems.into_iter().for_each(&mut report);
         let cluster = ClusterPlan {
@@ -138,13 +175,18 @@ impl Egress<'_> {
                 report,
             )
         };
+        if !self.charge(mesh_name, &first.key, external_bytes(&cluster, &first.access)) {
+            return;
+        }
+
         let (protocol, cx) = (cluster.protocol(), Context { mesh: &mesh.context, services: mesh });
         let mut inbound =
             first.selection.inbound(&service.name, protocol, cx, &mut Report::default());
         let mtls = Authorization::new(mesh_name, mesh, first.access.clone());
         let (stat_prefix, connection) = (Arc::<str>::from(&*cluster.stat_name), inbound.connection);
+        let mut route_table = None;
         let handler = if protocol.is_http() {
-            self.plan.routes.push(self.world.cache().routes.intern(&RouteTable {
+            route_table = Some(self.world.cache().routes.intern(&RouteTable {
                 name: name.clone(),
                 host: stat_prefix.clone(),
                 routes: routes(&route_to(name.clone()), &inbound, true),
@@ -157,7 +199,7 @@ impl Egress<'_> {
             }));
             let default_host = names::short(&service.name);
             Handler::Http(HttpPlan {
-                route: name,
+                route: name.clone(),
                 stat_prefix,
                 default_host,
                 connection,
@@ -177,7 +219,18 @@ impl Egress<'_> {
                 filter(FilterKind::TcpProxy { clusters, connection, logs_failures: true, logs });
             Handler::Tcp { rbac: Some(filter(FilterKind::Rbac(mtls.clone()))), proxy, ecds: false }
         };
-        self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
+
+        let cluster = self.world.cache().clusters.intern(&cluster);
+        let encode = || envoy::cluster_and_routes(&cluster, route_table.as_ref());
+        if let Some(error) = self.proxy.rejected.error(&name, encode) {
+            let message = format!("gets no traffic, because the egress rejects it: {error}");
+            self.plan.report(Problem::skipped(&first.key, message));
+            self.plan.rejected.insert(name);
+            return;
+        }
+
+        self.plan.clusters.push(cluster);
+        self.plan.routes.extend(route_table);
         self.plan.identities.insert(mesh_name.clone());
         let is_full = service.is_tag() && first.tags.len() == tags.len() + 1;
         let pattern = is_full.then(|| names::subset_snis(mesh_name, &service.name, tags));
@@ -187,4 +240,33 @@ impl Egress<'_> {
             EgressChain { sni, pattern, mtls, tls, connection_limit, handler },
         );
     }
+}
+
+/// Estimates the memory of a cluster of external servers, with its filter chain.
+fn external_bytes(cluster: &ClusterPlan, access: &Access) -> u64 {
+    let servers = match &cluster.discovery {
+        Discovery::Servers(servers) => &servers[..],
+        _ => &[],
+    };
+    let with_tls = servers.iter().filter(|server| server.tls.is_some()).count() as u64;
+    let priorities = BTreeSet::from_iter(servers.iter().map(|server| server.priority)).len() as u64;
+
+    // External servers have equal weights, so a ring stays at its minimum size.
+    let mut balancer = cluster.balancer;
+    if let LoadBalancer::RingHash { min_size, max_size, .. } = &mut balancer {
+        *max_size = *min_size;
+    }
+
+    let checks = cluster.health_check.as_ref().map_or(0, |check| {
+        let interval = check.interval.min(check.idle_interval);
+        let millis = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(1);
+        servers.len() as u64 * HEALTH_CHECK_BYTES * 1000 / millis
+    });
+
+    CLUSTER_BYTES
+        + checks
+        + servers.len() as u64 * SERVER_BYTES
+        + with_tls * TLS_CONTEXT_BYTES
+        + priorities * balancer.table_bytes()
+        + access.matchers() as u64 * MATCHER_BYTES
 }

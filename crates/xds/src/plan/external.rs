@@ -6,12 +6,12 @@ use std::sync::Arc;
 use higuma_model::Key;
 use higuma_model::spec::EGRESS_IDENTITY;
 use higuma_policy::plan::{Access, ClusterSettings, Limit, RETRY_POLICY_HEADER, TAGS_HEADER};
-use higuma_policy::services::{Origination, Pem};
+use higuma_policy::services::{ExternalEndpoint, Origination, Pem};
 use higuma_policy::{Destination, Protocol};
 
 use super::{ClusterPlan, Discovery, HttpPool, Sidecar, UpstreamTls};
 use crate::names;
-use crate::proxy::{Problem, Proxy};
+use crate::proxy::{HostPolicy, Problem, Proxy};
 use crate::world::{External, MeshSettings};
 
 /// Request headers that describe the mesh, and must not leave it.
@@ -29,6 +29,8 @@ pub(crate) struct Server {
     pub(crate) tls: Option<Arc<Origination<Pem>>>,
     /// The file with the host's CAs, if `tls` needs them.
     pub(crate) roots: Option<Arc<str>>,
+    /// The name that Envoy resolves instead, if `host` must not resolve to a local address.
+    pub(crate) filtered_name: Option<String>,
 }
 
 impl Server {
@@ -42,7 +44,31 @@ impl Server {
         let needs_roots = tls.as_ref().is_some_and(|tls| tls.verifies_chain && tls.ca.is_none());
         let missing = "the proxy's host has no CA certificates: install them or set SSL_CERT_FILE";
         let roots = needs_roots.then(|| proxy.system_roots.clone().ok_or(missing)).transpose()?;
-        Ok(Self { host: host.to_owned(), port, priority: 0, tls, roots })
+        let filtered_name = proxy.host.filtered_name(host, proxy.key.mesh());
+        Ok(Self { host: host.to_owned(), port, priority: 0, tls, roots, filtered_name })
+    }
+
+    /// Returns the server for an endpoint of an external service.
+    fn external(
+        external: &External,
+        endpoint: &ExternalEndpoint,
+        proxy: &Proxy,
+    ) -> Result<Self, Problem> {
+        let skipped = |reason: &str| {
+            Problem::skipped(&external.key, format!("gets no traffic, because {reason}"))
+        };
+
+        let ExternalEndpoint { address, port, .. } = endpoint;
+        if !proxy.host.allows_external_server(address) {
+            return Err(skipped(&format!(
+                "{address} is a local address: the operator of the proxy's host can add \
+                 local-addresses to its --capabilities"
+            )));
+        }
+
+        let server = Self::new(address, *port, external.tls.clone()?, proxy).map_err(skipped)?;
+        // An egress belongs to no mesh.
+        Ok(Self { filtered_name: proxy.host.filtered_name(address, external.key.mesh()), ..server })
     }
 }
 
@@ -59,15 +85,13 @@ impl ClusterPlan {
         for external in externals {
             let failover = u32::from(mesh.locality_aware && external.is_elsewhere(&mesh.zone));
             for endpoint in &external.endpoints {
-                let server = external.tls.clone().and_then(|tls| {
-                    let server = Server::new(&endpoint.address, endpoint.port, tls, proxy);
-                    server.map_err(|why| {
-                        Problem::new(&external.key, format!("gets no traffic, because {why}"))
-                    })
-                });
-                let server =
-                    server.map(|it| Server { priority: endpoint.priority.max(failover), ..it });
-                servers.extend(server.map_err(&mut report));
+                match Server::external(external, endpoint, proxy) {
+                    Ok(server) => {
+                        servers
+                            .push(Server { priority: endpoint.priority.max(failover), ..server });
+                    }
+                    Err(problem) => report(problem),
+                }
             }
         }
         let priorities: BTreeSet<_> = servers.iter().map(|server| server.priority).collect();
@@ -98,6 +122,7 @@ pub(super) struct ExternalUse {
     /// The permissions that the sidecar enforces itself, and whether each allows it.
     permissions: Vec<(Arc<Access>, bool)>,
     system_roots: Option<Arc<str>>,
+    host: Option<HostPolicy>,
     pub(super) problems: Vec<Problem>,
 }
 
@@ -105,6 +130,11 @@ impl ExternalUse {
     /// Returns whether the sidecar connects to an external server itself.
     pub(super) fn is_direct(&self) -> bool {
         !self.permissions.is_empty()
+    }
+
+    /// Returns the number of destinations that the sidecar may not connect to.
+    pub(super) fn denied(&self) -> usize {
+        self.permissions.iter().filter(|(_, is_allowed)| !is_allowed).count()
     }
 }
 
@@ -117,6 +147,7 @@ impl Sidecar<'_> {
     pub(super) fn has_same_use(&self, known: &ExternalUse) -> bool {
         known.permissions.iter().all(|(access, allowed)| self.is_permitted(access) == *allowed)
             && (!known.is_direct() || known.system_roots == self.proxy.system_roots)
+            && known.host.is_none_or(|host| host == self.proxy.host)
     }
 
     /// Returns the cluster of a destination: its instances and other zones, or else its external servers.
@@ -137,6 +168,7 @@ impl Sidecar<'_> {
             let is_permitted = self.is_permitted(&first.access);
             used.permissions.push((first.access.clone(), is_permitted));
             used.system_roots.clone_from(&self.proxy.system_roots);
+            used.host = Some(self.proxy.host);
             used.problems.extend(problems);
             servers.retain(|_| is_permitted);
             let report = |problem| used.problems.push(problem);

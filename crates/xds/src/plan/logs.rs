@@ -2,28 +2,34 @@
 
 use std::sync::Arc;
 
+use higuma_model::Kind;
+use higuma_policy::capability::is_host_file;
 use higuma_policy::plan::{AccessLog, HealthCheck, LogSink, LogSource};
+use higuma_policy::{Capability, Selection};
 
 use super::whole::WORKLOAD_LABEL;
-use super::{ClusterPlan, Direction, ProxyPlan, Sidecar};
+use super::{ClusterPlan, Direction, ProxyPlan, Sidecar, policy_key};
 use crate::proxy::{Problem, Proxy};
 use crate::world::World;
 
 impl ProxyPlan {
-    /// Removes the logs of health checks that Envoy cannot open, for which it rejects their clusters.
+    /// Removes the logs of health checks that the host refuses, or that Envoy cannot open, for which it
+    /// would reject their clusters.
     pub(super) fn skip_unwritable_health_logs(&mut self, world: &World, proxy: &Proxy) {
         let mut problems = Vec::new();
         for cluster in &mut self.clusters {
             let Some(check) = &cluster.health_check else { continue };
-            let Some(path) =
-                check.log_path.as_ref().filter(|it| proxy.unwritable_logs.contains(*it))
-            else {
+            let Some(path) = &check.log_path else { continue };
+            let reason = if is_host_file(path) && !proxy.host.allows(Capability::Files) {
+                "the host refuses files"
+            } else if proxy.unwritable_logs.contains(path) {
+                "Envoy cannot open it"
+            } else {
                 continue;
             };
-            problems.push(Problem::new(
-                &proxy.key,
-                format!("health check log {path} is skipped, because Envoy cannot open it"),
-            ));
+            let message = format!("health check log {path} is skipped, because {reason}");
+            problems.push(Problem::new(&proxy.key, message));
+
             let health_check =
                 Some(Arc::new(HealthCheck { log_path: None, ..HealthCheck::clone(check) }));
             *cluster = world
@@ -36,6 +42,24 @@ impl ProxyPlan {
 }
 
 impl Sidecar<'_> {
+    /// Reports the TrafficLog of an outbound if the host refuses its backend, which is a part of the Mesh.
+    pub(super) fn report_refused_traffic_log(&mut self, logs: &[AccessLog], selection: &Selection) {
+        if self.proxy.host.allows(Capability::Files)
+            || !logs.iter().any(|log| log.sink.accesses_host())
+        {
+            return;
+        }
+
+        let message = "its backend uses a file or the environment, which the host refuses: its \
+            operator can add files to the proxy's --capabilities";
+        for policy in
+            selection.policies().filter(|policy| policy.name().kind == Kind::TrafficLog.name())
+        {
+            self.plan
+                .report(Problem::skipped(&policy_key(&self.mesh_name, policy.name()), message));
+        }
+    }
+
     /// Replaces the placeholders in the logs of traffic to `service`, and adds the collectors'
     /// clusters. Logs that this proxy cannot write are reported and skipped.
     pub(super) fn resolve_logs(
@@ -60,6 +84,9 @@ impl Sidecar<'_> {
         let mut resolved = Vec::new();
         for log in logs {
             let reason = match &log.sink {
+                sink if !proxy.host.allows(Capability::Files) && sink.accesses_host() => {
+                    "an access log is skipped, because the host refuses files".to_owned()
+                }
                 LogSink::File(path, _) if proxy.unwritable_logs.contains(path) => format!(
                     "access log {path} is skipped, because Envoy cannot open it: create its \
                      directory, make it writable and restart the proxy"

@@ -17,6 +17,7 @@ mod inspect;
 mod logs;
 mod metrics;
 mod outbound;
+mod producers;
 mod resources;
 mod trace;
 mod transparent;
@@ -26,9 +27,9 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use higuma_model::spec::Dataplane;
-use higuma_model::{Key, Kind};
+use higuma_model::{Capability, Key, Kind};
 use higuma_policy::plan::Tracing;
-use higuma_policy::{Context, Note, Selector, Severity, Tags};
+use higuma_policy::{Context, Note, PolicyName, Selector, Severity, Tags};
 
 pub(crate) use cluster::{ClusterPlan, Discovery, HttpPool, UpstreamTls};
 pub(crate) use external::{PRIVATE_HEADERS, Server};
@@ -43,6 +44,10 @@ pub(crate) use whole::WholeProxy;
 use crate::cache::{Shared, Slot, WeakSet};
 use crate::proxy::{Problem, Proxy, ProxyKind};
 use crate::world::{Endpoints, MeshWorld, Subset, World};
+use producers::ProducerUsage;
+
+/// Maximum number of a mesh's invalid policies that each of its proxies repeats as its own problems.
+const MAX_POLICY_PROBLEMS: usize = 32;
 
 /// The resources of a proxy of any type. It is empty if the proxy is unknown or has no address.
 #[derive(Debug, Default)]
@@ -75,6 +80,10 @@ pub(crate) struct ProxyPlan {
     pub(crate) listener_tags: Vec<(Address, Tags)>,
     /// Two services claim the same SNI at an ingress.
     pub(crate) has_conflict: bool,
+    /// Whether producer policies were skipped because of a quota.
+    pub(crate) exceeds_quota: bool,
+    /// The clusters of the external services that are left out because Envoy has rejected them.
+    pub(crate) rejected: BTreeSet<Arc<str>>,
 }
 
 /// The plans that a zone's proxies share.
@@ -98,14 +107,20 @@ impl ProxyPlan {
 
     fn add_notes(&mut self, mesh: &str, notes: &[Note]) {
         for Note { policy, severity, message } in notes {
-            let kind: Kind = policy.kind.parse().expect("invariant: every policy has a Kind");
-            let problem = Problem::new(&Key::new(kind, mesh, &policy.stored_name), message);
+            let key = policy_key(mesh, policy);
             match severity {
-                Severity::Skipped => self.report(problem),
-                Severity::Overridden => self.overridden.push(problem),
+                Severity::Skipped => self.report(Problem::skipped(&key, message)),
+                Severity::Incomplete => self.report(Problem::new(&key, message)),
+                Severity::Overridden => self.overridden.push(Problem::new(&key, message)),
             }
         }
     }
+}
+
+/// Returns the key under which this zone stores a policy of `mesh`.
+pub(crate) fn policy_key(mesh: &str, policy: &PolicyName) -> Key {
+    let kind: Kind = policy.kind.parse().expect("invariant: every policy has a Kind");
+    Key::new(kind, mesh, &policy.stored_name)
 }
 
 /// Returns a proxy's plan. Never fails: invalid policies are skipped.
@@ -171,6 +186,7 @@ struct Sidecar<'a> {
     tracing: Option<Arc<Tracing>>,
     /// Addresses that have a listener.
     bound_addresses: HashSet<Address>,
+    producer_usage: ProducerUsage,
     plan: ProxyPlan,
 }
 
@@ -196,7 +212,7 @@ fn sidecar(world: &World, proxy: &Proxy, add_implicit: impl FnOnce(&mut Sidecar<
             return ProxyPlan { problems, ..ProxyPlan::default() };
         }
     };
-    problems.extend(world.policy_problems(proxy.key.mesh()).cloned());
+    problems.extend(world.policy_problems(proxy.key.mesh()).take(MAX_POLICY_PROBLEMS).cloned());
     let target = mesh.proxy(world.zone(), &proxy.key, dataplane);
     let mut sidecar =
         Sidecar::new(world, proxy, (mesh, dataplane), (&target, mesh.policies.selector(&target)));
@@ -204,6 +220,7 @@ fn sidecar(world: &World, proxy: &Proxy, add_implicit: impl FnOnce(&mut Sidecar<
     let identity = mesh.spiffe_id(proxy.key.mesh(), &target);
     identity.and_then(Result::err).into_iter().for_each(|message| sidecar.report(message));
     sidecar.check_egress();
+    sidecar.report_refused_policies(&target);
     let applications = sidecar.add_inbounds();
     sidecar.add_declared_outbounds();
     add_implicit(&mut sidecar);
@@ -253,6 +270,7 @@ impl<'a> Sidecar<'a> {
             tags_header,
             tracing: None,
             bound_addresses,
+            producer_usage: ProducerUsage::default(),
             plan,
         };
         sidecar.plan.add_notes(proxy.key.mesh(), &sidecar.whole.notes);
@@ -266,6 +284,27 @@ impl<'a> Sidecar<'a> {
 
     fn report(&mut self, message: String) {
         self.plan.problems.push(Problem::new(&self.proxy.key, message));
+    }
+
+    /// Reports the policies that need a capability which the proxy's host refuses.
+    fn report_refused_policies(&mut self, target: &higuma_policy::Proxy<'_>) {
+        for capability in [Capability::Files, Capability::Code] {
+            if self.proxy.host.allows(capability) {
+                continue;
+            }
+
+            let message = format!(
+                "skipped where it {}, which the host refuses: its operator can add {capability} \
+                 to the proxy's --capabilities",
+                capability.effect()
+            );
+            for policy in self.mesh.policies.values() {
+                if policy.capabilities().contains(capability) && policy.selects(target) {
+                    let key = policy_key(&self.mesh_name, policy.name());
+                    self.plan.report(Problem::skipped(&key, &message));
+                }
+            }
+        }
     }
 
     /// Reserves an address for a listener.

@@ -6,6 +6,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use higuma_model::Account;
 use higuma_model::spec::BackendRef;
 use higuma_policy::plan::{HeaderUpdate, OutboundPlan, TAGS_HEADER, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::services::{ServicePort, ServiceRef};
@@ -15,12 +16,14 @@ use higuma_policy::{
 };
 
 use super::external::ExternalUse;
+use super::producers::{self, OutboundSize, ProducerCosts};
 use super::{
     Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HttpPlan, ListenerPlan,
-    PRIVATE_HEADERS, RouteTable, Sidecar, SkipReason,
+    PRIVATE_HEADERS, RouteTable, Sidecar, SkipReason, policy_key,
 };
 use crate::cache::Shared;
 use crate::names;
+use crate::proxy::Problem;
 use crate::world::{MeshWorld, ServiceFacts, VipClaim, lookup_key};
 
 /// Port of every VIP listener, regardless of the instances' ports.
@@ -37,6 +40,7 @@ pub(crate) struct Outbound {
     pub(crate) notes: Vec<Note>,
     pub(super) route: Shared<RouteTable>,
     pub(crate) clusters: Vec<(Destination, Shared<ClusterPlan>)>,
+    pub(crate) producer_costs: ProducerCosts,
     inputs: Inputs,
 }
 
@@ -107,6 +111,10 @@ impl Services for Recorder<'_> {
 
     fn runs_locally_outside(&self, service: &str, namespace: &str) -> bool {
         self.record(service).runs_locally_outside(service, namespace)
+    }
+
+    fn other_zones(&self, service: &str, zone: &str) -> Vec<Arc<str>> {
+        self.record(service).other_zones(service, zone)
     }
 
     fn port(&self, service: &str) -> Option<Arc<ServicePort>> {
@@ -217,7 +225,8 @@ impl Sidecar<'_> {
     }
 
     pub(super) fn add_outbound(&mut self, address: Address, destination: &Destination) {
-        let outbound = self.outbound(destination);
+        let outbound = self.outbound_within_quotas(destination);
+        self.report_refused_traffic_log(&outbound.plan.logs, &outbound.inputs.selection);
         self.plan.add_notes(&self.mesh_name, &outbound.notes);
         outbound.inputs.external.problems.iter().for_each(|it| self.plan.report(it.clone()));
         self.plan.clusters.extend(outbound.clusters.iter().map(|(_, cluster)| cluster.clone()));
@@ -241,16 +250,61 @@ impl Sidecar<'_> {
         self.add_listener(address, outbound);
     }
 
-    /// Returns the shared plan for a destination.
+    /// Returns the plan for a destination, without the producer policies of those accounts that have
+    /// used up their share of this proxy's memory.
+    fn outbound_within_quotas(&mut self, destination: &Destination) -> Arc<Outbound> {
+        let mut excluded = Vec::new();
+        loop {
+            let outbound = self.outbound_without(destination, &excluded);
+            let costs = &outbound.producer_costs;
+            let Err(over) = self.producer_usage.charge(self.world, destination, costs) else {
+                return outbound;
+            };
+
+            let backends = outbound.inputs.backends.iter().map(|(_, selection)| selection);
+            let selections = backends.chain([&outbound.inputs.selection]);
+            let mut skipped = BTreeSet::new();
+            for policy in selections.flat_map(Selection::policies) {
+                if producers::accounts(policy, self.world.zone()).contains(&over.account) {
+                    skipped.insert(policy_key(&self.mesh_name, policy.name()));
+                }
+            }
+            for key in skipped {
+                self.plan.report(Problem::skipped(&key, over.message(&destination.service)));
+            }
+
+            self.plan.exceeds_quota = true;
+            excluded.push(over.account);
+        }
+    }
+
+    /// Returns the shared plan for a destination, regardless of quotas.
     pub(super) fn outbound(&self, destination: &Destination) -> Arc<Outbound> {
-        let selection = self.policies.outbound(&destination.service, self.mesh);
+        self.outbound_without(destination, &[])
+    }
+
+    fn outbound_without(&self, destination: &Destination, excluded: &[Account]) -> Arc<Outbound> {
+        let selection = self.select(&destination.service, self.mesh, excluded);
         self.world.cache().outbounds.get_or_insert_with(
             (&self.mesh_name, destination, &selection, &self.tags_header),
             |known| {
-                known.plan.destination == *destination && self.has_inputs(&known.inputs, &selection)
+                known.plan.destination == *destination
+                    && self.has_inputs(&known.inputs, &selection, excluded)
             },
-            || self.plan_outbound(destination, &selection),
+            || self.plan_outbound(destination, &selection, excluded),
         )
+    }
+
+    /// Selects the policies for traffic to `service`, except the producers of `excluded` accounts.
+    fn select(&self, service: &str, services: &dyn Services, excluded: &[Account]) -> Selection {
+        let selection = self.policies.outbound(service, services);
+        if excluded.is_empty() {
+            return selection;
+        }
+        selection.without(|policy| {
+            let accounts = producers::accounts(policy, self.world.zone());
+            accounts.iter().any(|account| excluded.contains(account))
+        })
     }
 
     /// Adds the listener of an outbound, with its route table or filter.
@@ -260,6 +314,7 @@ impl Sidecar<'_> {
         let listener = ListenerPlan {
             service,
             is_virtual: self.is_virtual(address),
+            denied_servers: outbound.inputs.external.denied(),
             ..ListenerPlan::new(Direction::Outbound, address, handler)
         };
         let listener = self.world.cache().listeners.intern(&listener);
@@ -302,7 +357,7 @@ impl Sidecar<'_> {
         Handler::Tcp { rbac: None, proxy, ecds }
     }
 
-    fn has_inputs(&self, inputs: &Inputs, selection: &Selection) -> bool {
+    fn has_inputs(&self, inputs: &Inputs, selection: &Selection, excluded: &[Account]) -> bool {
         let Inputs { mesh, context, mode, backends, services, lookups, .. } = inputs;
         (mesh, context, *mode)
             == (
@@ -315,10 +370,15 @@ impl Sidecar<'_> {
             && self.has_same_use(&inputs.external)
             && services.iter().all(|(service, facts)| self.mesh.facts(service) == facts.as_ref())
             && lookups.iter().all(|(reference, found)| self.mesh.resolve(reference) == *found)
-            && backends.iter().all(|(to, known)| self.policies.outbound(to, self.mesh) == *known)
+            && backends.iter().all(|(to, known)| self.select(to, self.mesh, excluded) == *known)
     }
 
-    fn plan_outbound(&self, destination: &Destination, selection: &Selection) -> Outbound {
+    fn plan_outbound(
+        &self,
+        destination: &Destination,
+        selection: &Selection,
+        excluded: &[Account],
+    ) -> Outbound {
         let (services, lookups) = Default::default();
         let recorder = Recorder { mesh: self.mesh, services, lookups };
         let (cx, mut report) =
@@ -326,16 +386,28 @@ impl Sidecar<'_> {
         let mut plan = selection.outbound(destination, cx, &mut report);
         let (mut backends, mut clusters) = (BTreeMap::new(), Vec::new());
         let mut external = ExternalUse::default();
+        let mut producer_costs = ProducerCosts::default();
+        let zone = self.world.zone();
         for to in plan.destinations().collect::<BTreeSet<_>>() {
-            let select = || self.policies.outbound(&to.service, recorder.record(&to.service));
-            let settings =
-                backends.entry(to.service.clone()).or_insert_with(select).cluster(&to.service, cx);
+            let select = || self.select(&to.service, recorder.record(&to.service), excluded);
+            let policies = &*backends.entry(to.service.clone()).or_insert_with(select);
+            let settings = policies.cluster(&to.service, cx);
             let cluster = ClusterPlan {
                 balancer: settings.balancer.unwrap_or(plan.balancer),
                 ..self.cluster(to, &settings, &mut external)
             };
+
+            producer_costs.add_cluster(zone, &policies.producer_items(&to.service, cx), &cluster);
             clusters.push((to.clone(), self.world.cache().clusters.intern(&cluster)));
         }
+
+        let size = OutboundSize {
+            routes: plan.routes.len(),
+            clusters: clusters.iter().map(|(_, cluster)| -> &ClusterPlan { cluster }).collect(),
+        };
+        let producers = selection.producer_items(&destination.service, cx);
+        producer_costs.add_outbound(zone, &producers, &size);
+
         let route = self.world.cache().routes.intern(&RouteTable {
             name: format!("outbound:{}", names::backend(Some(destination))).into(),
             host: names::short(&destination.service),
@@ -367,6 +439,6 @@ impl Sidecar<'_> {
             lookups: recorder.lookups.take(),
             external,
         };
-        Outbound { plan, notes: report.notes, route, clusters, inputs }
+        Outbound { plan, notes: report.notes, route, clusters, producer_costs, inputs }
     }
 }

@@ -35,6 +35,8 @@ pub(crate) struct ListenerPlan {
     pub(crate) connection_limit: Option<Rate>,
     /// Whether it only gets connections from a [`Handler::Redirected`], and binds no port.
     pub(crate) is_virtual: bool,
+    /// For an outbound, the number of external destinations that the sidecar may not connect to.
+    pub(crate) denied_servers: usize,
     pub(crate) handler: Handler,
 }
 
@@ -51,6 +53,7 @@ impl ListenerPlan {
             tls: None,
             connection_limit: None,
             is_virtual: false,
+            denied_servers: 0,
             handler,
         }
     }
@@ -71,7 +74,7 @@ pub(crate) struct Authorization {
 
 impl Authorization {
     pub(super) fn new(name: &Arc<str>, mesh: &MeshWorld, access: Arc<Access>) -> Self {
-        Self { mesh: name.clone(), access, trust_domains: mesh.trusts.values().cloned().collect() }
+        Self { mesh: name.clone(), access, trust_domains: mesh.foreign_trust_domains(name) }
     }
 }
 

@@ -79,7 +79,8 @@ impl Sidecar<'_> {
         });
         let mut allowed = Vec::new();
         for entry in matches.iter().filter(|_| direction == Direction::Outbound) {
-            let cluster = self.world.cache().clusters.intern(&ClusterPlan::outside(entry));
+            let cluster =
+                self.world.cache().clusters.intern(&ClusterPlan::outside(entry, self.proxy));
             allowed.push((entry.clone(), cluster.name.clone()));
             self.plan.clusters.push(cluster);
         }

@@ -60,7 +60,7 @@ fn with_report(mut entry: Value, report: &Report) -> Value {
     let overridden = overridden(applied(report));
     let overridden = overridden.map(|(policy, message)| (policy, Severity::Overridden, message));
     let notes = engine.chain(overridden).map(|(name, severity, message)| {
-        let status = if severity == Severity::Skipped { "skipped" } else { "overridden" };
+        let status = if severity == Severity::Overridden { "overridden" } else { "skipped" };
         json!({"policy": policy(name), "status": status, "message": message})
     });
     entry["settings"] = applied(report).iter().map(setting).collect();
@@ -72,7 +72,7 @@ fn setting(effective: &Effective) -> Value {
     let mut entry = json!({"type": effective.kind});
     match &effective.place {
         Place::Proxy | Place::Outbound | Place::Inbound(Client::Any) => {}
-        Place::Inbound(Client::Tagged(tags)) => entry["client"] = json!({"tags": tags}),
+        Place::Inbound(Client::Tagged(tags)) => entry["client"] = json!({"tags": **tags}),
         Place::Inbound(client) => entry["client"] = spiffe_match(client),
         Place::Route(rule) => {
             entry["route"] = json!({"name": *rule.policy.name, "matches": matches(rule)});

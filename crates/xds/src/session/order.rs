@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::{MAX_RESPONSE_BYTES, Session};
 use crate::config::{Encoded, NamedResource, ResourceType};
 use crate::envoy::chains;
+use crate::names;
 
 /// The next response of a type.
 pub(super) enum Update {
@@ -130,7 +131,14 @@ fn readiness(session: &Session, encoded: &Encoded) -> Readiness {
     let endpoints = session.subscription(ResourceType::Endpoints);
     let secrets = session.subscription(ResourceType::Secret);
     let mut readiness = Readiness::Ready;
+    let is_listening = !session.subscription(ResourceType::Listener).awaits_first();
     for name in &refs.clusters {
+        // An egress has one listener for all meshes, and one's external service must not delay another's
+        // denial. That cluster keeps its name, so only a new service can be without it.
+        if is_listening && names::is_at_egress(name) {
+            continue;
+        }
+
         let known = clusters.has(name);
         let rejected =
             || clusters.table().get(name).is_none_or(|c| clusters.has_rejected(name, c.version()));

@@ -1,7 +1,7 @@
 //! The MeshServices and MeshMultiZoneServices of a mesh. Each of their ports is a service of the
 //! `World`, next to those that tags define.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_model::spec::{SERVICE_TAG, Tags};
@@ -11,7 +11,11 @@ use higuma_policy::{Inbound, Proxy};
 use imbl::{OrdMap, OrdSet};
 
 use super::MeshWorld;
+use super::scope::{any_caller, bounded_callers};
 use super::service::{Instance, InstanceId, Members, RemoteEndpoints, includes};
+
+/// Maximum number of tag sets that are read for one port of a service in one other zone.
+const MAX_REMOTE_SETS: usize = 256;
 
 /// The resources, indexed by what refers to them and by what they select.
 #[derive(Debug, Clone, Default)]
@@ -253,44 +257,101 @@ impl MeshWorld {
         let catalog = self.catalog.clone();
         let mut ports: Vec<_> = services.iter().filter_map(|id| catalog.ports.get(id)).collect();
         ports.sort_by_key(|(port, _)| port.meta.kind);
+        // The ports of another zone's MeshService all have the same members.
+        let mut by_resource = BTreeMap::<&str, Members>::new();
+
         for (port, resource) in ports {
-            let mut members = Members::default();
-            match &resource.backing {
+            let members = match &resource.backing {
                 Backing::Local(_) | Backing::External(_) => continue,
                 Backing::Remote { tags, identities } => {
-                    let all = identities.iter().filter_map(|tag| self.members.get(tag.as_str()));
-                    let remotes = all.flat_map(|members| members.remotes.values());
-                    let own =
-                        remotes.filter(|remote| Some(&remote.zone) == port.meta.zone.as_ref());
-                    own.for_each(|remote| add_remote(&mut members, remote, tags));
+                    let derive = || self.remote_members(&resource.meta, identities, tags);
+                    by_resource.entry(&resource.meta.stored_name).or_insert_with(derive).clone()
                 }
-                Backing::MultiZone(labels) => {
-                    let parts = catalog.parts(labels).flat_map(|part| &part.ports);
-                    let parts = parts.filter(|part| part.spec.port == port.spec.port);
-                    for part in parts.filter_map(|part| self.members.get(&part.id)) {
-                        for (id, instance) in &part.instances {
-                            members.insert(id.clone(), Instance::clone(instance));
-                        }
-                        let remotes = part.remotes.values();
-                        remotes.for_each(|remote| add_remote(&mut members, remote, &Tags::new()));
-                    }
-                }
-            }
+                Backing::MultiZone(labels) => self.multi_zone_members(labels, port.spec.port),
+            };
             self.update_members(&port.id, |previous| *previous = members);
         }
     }
+
+    fn remote_members(&self, service: &ServiceMeta, identities: &[String], tags: &Tags) -> Members {
+        let all = identities.iter().filter_map(|tag| self.members.get(tag.as_str()));
+        let remotes = all.flat_map(|members| members.remotes.values());
+        let own = remotes.filter(|remote| Some(&remote.zone) == service.zone.as_ref());
+        Members { remotes: select_remotes(own, tags), ..Members::default() }
+    }
+
+    fn multi_zone_members(&self, labels: &Tags, port: u16) -> Members {
+        let mut members = Members::default();
+        let mut remotes_by_zone = BTreeMap::<&str, Vec<_>>::new();
+
+        let ports = self.catalog.parts(labels).flat_map(|part| &part.ports);
+        let ports = ports.filter(|part| part.spec.port == port);
+        for part in ports.filter_map(|part| self.members.get(&part.id)) {
+            for (id, instance) in &part.instances {
+                members.insert(id.clone(), Instance::clone(instance));
+            }
+            for remote in part.remotes.values() {
+                remotes_by_zone.entry(&remote.zone).or_default().push(remote);
+            }
+        }
+
+        for remotes in remotes_by_zone.into_values() {
+            members.remotes.extend(select_remotes(remotes.into_iter(), &Tags::new()));
+        }
+        members
+    }
 }
 
-/// Adds those instances behind an ingress that have `tags`.
-fn add_remote(members: &mut Members, remote: &RemoteEndpoints, tags: &Tags) {
-    let mut merged = remote.clone();
-    merged.sets.retain(|(set, _)| includes(set, tags));
-    if let Some(known) = members.remotes.get(&remote.ingress) {
-        merged.sets.retain(|set| !known.sets.contains(set));
-        merged.sets.extend(known.sets.iter().cloned());
-        merged.callers.extend(known.callers.iter().cloned());
+/// Returns the instances that have `tags` behind the ingresses of one zone.
+///
+/// That zone decides both how many ports it has and how many tag sets each selects, so the second
+/// factor is bounded here. The instances behind an ingress with too many sets count as one set.
+fn select_remotes<'a>(
+    remotes: impl Iterator<Item = &'a Arc<RemoteEndpoints>>,
+    tags: &Tags,
+) -> OrdMap<Key, Arc<RemoteEndpoints>> {
+    let remotes = Vec::from_iter(remotes.take(MAX_REMOTE_SETS));
+    let allowance = MAX_REMOTE_SETS / remotes.len().max(1);
+
+    let mut selected = OrdMap::<Key, Arc<RemoteEndpoints>>::new();
+    for remote in remotes {
+        let Some(part) = select_sets(remote, tags, allowance) else { continue };
+        match selected.get_mut(&remote.ingress) {
+            Some(known) => merge(Arc::make_mut(known), &part),
+            None => drop(selected.insert(remote.ingress.clone(), part)),
+        }
     }
-    if !merged.sets.is_empty() {
-        members.remotes.insert(remote.ingress.clone(), Arc::new(merged));
+    selected
+}
+
+/// Returns the part of `remote` that has `tags`, if any, without reading more than `allowance` sets.
+fn select_sets(
+    remote: &Arc<RemoteEndpoints>,
+    tags: &Tags,
+    allowance: usize,
+) -> Option<Arc<RemoteEndpoints>> {
+    if remote.sets.len() > allowance {
+        // The permissions of the other sets are unknown now, so any client may be allowed.
+        return Some(Arc::new(remote.with_sets(vec![remote.summary.clone()], any_caller())));
+    }
+
+    let sets = remote.sets.iter().filter(|(set, _)| includes(set, tags));
+    let sets = Vec::from_iter(sets.cloned());
+    match sets.len() {
+        0 => None,
+        count if count == remote.sets.len() => Some(remote.clone()),
+        _ => Some(Arc::new(remote.with_sets(sets, remote.callers.clone()))),
+    }
+}
+
+/// Adds further instances behind the same ingress.
+fn merge(known: &mut RemoteEndpoints, part: &RemoteEndpoints) {
+    for set in &part.sets {
+        if !known.sets.iter().any(|(tags, _)| Arc::ptr_eq(tags, &set.0)) {
+            known.sets.push(set.clone());
+        }
+    }
+    if !part.callers.is_subset(&known.callers) {
+        known.callers = bounded_callers(&*known.callers | &*part.callers);
     }
 }

@@ -89,7 +89,7 @@ impl Service {
         cached.take_if(|(known, _)| *known != preference);
         let build = || {
             let full: Vec<_> =
-                self.remotes().flat_map(|it| &it.sets).map(|(tags, _)| tags).collect();
+                self.remotes().flat_map(|it| &it.sets).map(|(tags, _)| &**tags).collect();
             let routes = subsets_by_sni(self, &full).into_iter().map(|(sni, sets)| {
                 let (sni, tags) = (Arc::<str>::from(sni), &sets[0]);
                 let endpoints = Endpoints {

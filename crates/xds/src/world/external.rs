@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use higuma_model::spec::{EGRESS_IDENTITY, PROTOCOL_TAG, SERVICE_TAG, Tags, ZONE_TAG};
-use higuma_model::{Backing, Key, Kind, is_internal_secret};
+use higuma_model::{Backing, Key, Kind, holds_ca_key, is_internal_secret};
 use higuma_policy::plan::Access;
 use higuma_policy::services::{ExternalEndpoint, ExternalServers, Origination, Pem, Source};
 use higuma_policy::{Protocol, Selection};
@@ -114,7 +114,8 @@ impl MeshWorld {
             let tls =
                 servers.tls.as_ref().map(|tls| self.load(mesh, tls).map(Arc::new)).transpose();
             External {
-                tls: tls.map_err(|reason| Problem::new(&key, format!("gets no traffic: {reason}"))),
+                tls: tls
+                    .map_err(|reason| Problem::skipped(&key, format!("gets no traffic: {reason}"))),
                 key,
                 tags,
                 protocol: servers.protocol,
@@ -150,12 +151,24 @@ impl MeshWorld {
         routing.is_some_and(|routing| routing.default_forbid_mesh_external_service_access)
     }
 
+    fn is_ca_key(&self, secret: &str) -> bool {
+        let mtls = self.spec.iter().flat_map(|mesh| &mesh.mtls);
+        let backends = mtls.flat_map(|mtls| &mtls.backends).filter_map(|it| it.provided());
+        let identities = self.stored_identities.values().filter_map(|(_, it)| it.provided_ca());
+
+        let content = self.secrets.get(secret).map_or(&[][..], |Pem(pem)| pem);
+        backends.chain(identities).any(|sources| holds_ca_key(&sources, secret, content))
+    }
+
     /// Reads the certificates and keys, and checks them as Envoy would. It would reject the whole update.
     fn load(&self, mesh: &str, tls: &Origination<Source>) -> Result<Origination<Pem>, String> {
         let tls = tls.load(|source| match source {
             Source::Inline(pem) => Ok(pem.clone()),
             Source::Secret(name) if is_internal_secret(&Key::new(Kind::Secret, mesh, name)) => {
                 Err(format!("the Secret {name} belongs to the control plane"))
+            }
+            Source::Secret(name) if self.is_ca_key(name) => {
+                Err(format!("the Secret {name} has the key of a CA, which no proxy receives"))
             }
             Source::Secret(name) => self
                 .secrets

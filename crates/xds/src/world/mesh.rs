@@ -1,5 +1,6 @@
 //! The index of one mesh.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use super::ServiceUpdate;
 use super::catalog::Catalog;
 use super::scope::{Callers, Scope};
 use super::service::{Members, Service, ServiceFacts};
+use crate::proxy::Problem;
 
 /// The indexed state of one mesh.
 #[derive(Debug, Clone, Default)]
@@ -87,6 +89,22 @@ impl MeshWorld {
 
     pub(super) fn mtls_target(&self) -> Option<MtlsProgress> {
         Some(MtlsProgress::target(self.spec.as_ref()?, &self.identities))
+    }
+
+    /// Returns the trust domains of the MeshTrusts that are in effect in the mesh `name`.
+    pub(crate) fn foreign_trust_domains(&self, name: &str) -> BTreeSet<String> {
+        let domains = self.trusts.values();
+        domains.filter(|it| !self.identities.is_own_trust_domain(name, it)).cloned().collect()
+    }
+
+    /// Returns the problems of the MeshTrusts that claim a trust domain of the mesh itself.
+    pub(super) fn skipped_trusts(&self) -> impl Iterator<Item = Problem> {
+        let skipped = self.trusts.iter();
+        let skipped =
+            skipped.filter(|(key, domain)| self.identities.is_own_trust_domain(key.mesh(), domain));
+        skipped.map(|(key, domain)| {
+            Problem::skipped(key, format!("ignored: {domain} is a trust domain of the mesh itself"))
+        })
     }
 
     /// Returns the names in a proxy's certificate.
@@ -197,6 +215,14 @@ impl Services for MeshWorld {
             let mut local = homes.filter(|home| home.1 == service.settings.zone).peekable();
             local.peek().is_some() && local.all(|home| home.0 != namespace)
         })
+    }
+
+    fn other_zones(&self, service: &str, zone: &str) -> Vec<Arc<str>> {
+        let Some(service) = self.service(service).filter(|it| *it.settings.zone != *zone) else {
+            return Vec::new();
+        };
+        let zones = service.facts.namespaces.iter().map(|(_, zone)| zone);
+        zones.filter(|other| ***other != *zone).cloned().collect()
     }
 
     fn port(&self, service: &str) -> Option<Arc<ServicePort>> {

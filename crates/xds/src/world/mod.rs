@@ -33,7 +33,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use higuma_model::spec::{MtlsProgress, Vip, ZoneIngress, ZoneStatus};
-use higuma_model::{ClusterVersion, Delta, Key, Loopback, Snapshot, vip};
+use higuma_model::{ClusterVersion, Delta, Key, Loopback, Quotas, Snapshot, vip};
 use imbl::{OrdMap, OrdSet};
 
 pub use address::Hosts;
@@ -51,7 +51,7 @@ pub(crate) use sni_routes::{Fallback, SniRoute};
 pub(crate) use subset::{Endpoint, Endpoints, Preference, Subset, remote_endpoints};
 
 use crate::plan::PlanCache;
-use crate::proxy::Problem;
+use crate::proxy::{Impact, Problem};
 use hostnames::Generators;
 use service::Members;
 
@@ -79,6 +79,7 @@ impl Versions {
 pub struct World {
     zone: Arc<str>,
     loopback: Loopback,
+    quotas: Arc<Quotas>,
     versions: Versions,
     ecds: bool,
     meshes: OrdMap<Arc<str>, MeshWorld>,
@@ -130,6 +131,7 @@ impl World {
         let mut world = Self {
             zone: zone.into(),
             loopback,
+            quotas: Arc::default(),
             versions: Versions::default(),
             ecds: snapshot.cluster_version() != REPLICAS_WITHOUT_ECDS,
             meshes: OrdMap::new(),
@@ -151,6 +153,16 @@ impl World {
         world.index(&delta);
         world.versions = Versions::from_snapshot(snapshot);
         world
+    }
+
+    /// Replaces the default limits. Call it before planning any proxy.
+    #[must_use]
+    pub fn with_quotas(self, quotas: Arc<Quotas>) -> Self {
+        Self { quotas, ..self }
+    }
+
+    pub(crate) fn quotas(&self) -> &Quotas {
+        &self.quotas
     }
 
     /// Applies `delta`, which results in `snapshot`, and returns the affected proxies. The cost is
@@ -179,6 +191,12 @@ impl World {
         self.problems.values().flat_map(|problems| problems.iter())
     }
 
+    /// Returns the problems of the resources that are skipped for every proxy.
+    pub fn skipped(&self) -> impl Iterator<Item = Problem> {
+        let invalid = self.problems().filter(|problem| problem.impact == Impact::Skipped).cloned();
+        invalid.chain(self.meshes.values().flat_map(MeshWorld::skipped_trusts))
+    }
+
     /// Returns a mesh's mTLS state. Proxies that accept or send mTLS need an
     /// [`Identity`](crate::Identity).
     pub fn mtls(&self, mesh: &str) -> Option<&MtlsProgress> {
@@ -196,11 +214,6 @@ impl World {
             };
             Some((name, step))
         })
-    }
-
-    /// Returns the number of MeshServices that this zone owns in a mesh.
-    pub fn own_services(&self, mesh: &str) -> usize {
-        self.mesh(mesh).map_or(0, |mesh| mesh.catalog.stored.len())
     }
 
     pub(crate) fn serves_ecds(&self) -> bool {

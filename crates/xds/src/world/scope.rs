@@ -3,7 +3,7 @@
 //! A scope only saves work: the destination's proxy enforces permissions. So it may include a
 //! service that denies the caller, but must never omit one that allows it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_model::spec::{Dataplane, MeshServicesMode, SERVICE_TAG, Tags, ZONE_TAG};
@@ -26,8 +26,27 @@ const MAX_PUBLISHED_CALLERS: usize = 32;
 /// If more inbound policies change at once, all callers are recomputed instead of matching each.
 const MAX_MATCHED_POLICIES: usize = 16;
 
+/// Larger permissions are taken to allow every caller, because each service would keep a copy of them.
+const MAX_SCOPING_PERMISSION_BYTES: usize = 16 << 10;
+
+/// If more services of a mesh change at once, all its transparent proxies are replanned instead of
+/// matching each against each service.
+const MAX_MATCHED_SERVICES: usize = 64;
+
 /// The previous callers of a service, or `None` if it did not exist.
 type Replaced = Option<Arc<Callers>>;
+
+/// A change of a service that can affect transparent proxies.
+enum ServiceChange<'a> {
+    Callers {
+        service: &'a str,
+        before: Replaced,
+    },
+    /// Its host names or ports have changed.
+    Names {
+        service: &'a str,
+    },
+}
 
 /// What decides a transparent proxy's destinations.
 #[derive(Debug, PartialEq, Eq)]
@@ -51,6 +70,16 @@ pub(crate) struct Callers {
     /// The calling services of permissions that other zones cannot evaluate: they have neither this
     /// zone's policies nor its Dataplanes.
     pub(super) published: BTreeSet<String>,
+}
+
+/// Returns the list that lets every service call.
+pub(super) fn any_caller() -> Arc<BTreeSet<String>> {
+    Arc::new(BTreeSet::from([ANY_SERVICE.to_owned()]))
+}
+
+/// Returns the callers that another zone has published, or any caller if there are too many.
+pub(super) fn bounded_callers(callers: BTreeSet<String>) -> Arc<BTreeSet<String>> {
+    if callers.len() > MAX_PUBLISHED_CALLERS { any_caller() } else { Arc::new(callers) }
 }
 
 impl Scope {
@@ -150,6 +179,13 @@ impl MeshWorld {
         selection.inbound(service, Protocol::Tcp, cx, &mut Report::default()).access
     }
 
+    fn scoping_access(&self, service: &str, selection: &Selection) -> Access {
+        match is_used_for_scoping(selection) {
+            true => self.access(service, selection),
+            false => Access::allow_all(),
+        }
+    }
+
     /// Selects the inbound policies of an instance of which only the tags are known.
     pub(crate) fn select_by_tags(&self, zone: &str, tags: &Tags) -> Selection {
         with_proxy(zone, tags, |proxy| self.policies.selector(proxy).inbound(0))
@@ -177,7 +213,8 @@ impl MeshWorld {
             .instances
             .keys()
             .filter_map(|(key, _)| Some(self.proxy(zone, key, self.dataplanes.get(key)?)));
-        let remote = members.remotes.values().flat_map(|remote| &remote.sets).map(|(tags, _)| tags);
+        let remote =
+            members.remotes.values().flat_map(|remote| &remote.sets).map(|(tags, _)| &**tags);
         local.any(|proxy| policy.selects(&proxy))
             || members.sets.keys().map(|tags| &**tags).chain(remote).any(by_tags)
     }
@@ -212,7 +249,7 @@ impl MeshWorld {
             }
             // No zone has an empty name, so this omits the policies of all zones.
             if found.0 != self.select_by_tags("", &instance.tags) {
-                let access = self.access(service, &found.0);
+                let access = self.scoping_access(service, &found.0);
                 let allowed = access.allowed().into_iter();
                 callers.published.extend(allowed.map(|set| self.calling_service(set.include)));
             }
@@ -228,8 +265,14 @@ impl MeshWorld {
             selections.push(self.select_by_tags(zone, &self.expected_tags(service)));
         }
         selections.dedup();
-        let all = selections.iter().map(|selection| self.access(service, selection));
-        for access in all.chain(externals.iter().map(|external| Access::clone(&external.access))) {
+        let of_instances =
+            selections.iter().map(|selection| self.scoping_access(service, selection));
+        let of_externals =
+            externals.iter().map(|external| match is_used_for_scoping(&external.selection) {
+                true => Access::clone(&external.access),
+                false => Access::allow_all(),
+            });
+        for access in of_instances.chain(of_externals) {
             if !callers.access.contains(&access) {
                 let allowed = access.allowed().into_iter();
                 callers.candidates.extend(allowed.map(|set| self.calling_service(set.include)));
@@ -242,6 +285,10 @@ impl MeshWorld {
         }
         callers
     }
+}
+
+fn is_used_for_scoping(selection: &Selection) -> bool {
+    selection.permission_bytes() <= MAX_SCOPING_PERMISSION_BYTES
 }
 
 /// Calls `select` with a proxy of which only the tags of one inbound are known.
@@ -284,14 +331,35 @@ impl World {
             let all = known.chain(owners.map(|owner| owner.as_str().into()));
             services.extend(all.map(|service| (name.clone(), service)));
         }
+
+        let mut changes = BTreeMap::<&Arc<str>, Vec<ServiceChange<'_>>>::new();
         for (mesh, service) in &services {
-            let before = self.refresh_callers(mesh, service);
-            if let Some(before) = before.filter(|_| !stale.is_initial) {
-                self.add_changed_clients((mesh, service), before.as_deref(), affected);
+            if let Some(before) = self.refresh_callers(mesh, service) {
+                changes.entry(mesh).or_default().push(ServiceChange::Callers { service, before });
             }
         }
-        renamed.retain(|_| !stale.is_initial);
-        renamed.iter().for_each(|(mesh, service)| self.add_clients(mesh, service, affected));
+        if stale.is_initial {
+            return;
+        }
+        for (mesh, service) in &renamed {
+            changes.entry(mesh).or_default().push(ServiceChange::Names { service });
+        }
+
+        for (name, changes) in changes {
+            if changes.len() > MAX_MATCHED_SERVICES {
+                let scopes = self.mesh(name).into_iter().flat_map(|mesh| mesh.scopes.keys());
+                affected.proxies.extend(scopes.cloned());
+                continue;
+            }
+            for change in changes {
+                match change {
+                    ServiceChange::Callers { service, before } => {
+                        self.add_changed_clients((name, service), before.as_deref(), affected);
+                    }
+                    ServiceChange::Names { service } => self.add_clients(name, service, affected),
+                }
+            }
+        }
     }
 
     /// Recomputes the callers of a service. If they changed, returns the previous value.

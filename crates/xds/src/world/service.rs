@@ -59,10 +59,32 @@ pub(crate) struct RemoteEndpoints {
     /// The ingress lost contact with its control plane.
     pub(crate) silent: bool,
     /// A count of 0 means that all instances of the set are silent.
-    pub(crate) sets: Vec<(Tags, u32)>,
+    pub(crate) sets: Vec<(Arc<Tags>, u32)>,
+    /// One set that stands for all: that with the most basic protocol, and the total count.
+    pub(crate) summary: (Arc<Tags>, u32),
     pub(crate) ports: BTreeSet<u16>,
     /// The calling services that the zone has published.
-    pub(crate) callers: BTreeSet<String>,
+    pub(crate) callers: Arc<BTreeSet<String>>,
+}
+
+impl RemoteEndpoints {
+    /// Returns other instances behind the same ingress.
+    pub(super) fn with_sets(
+        &self,
+        sets: Vec<(Arc<Tags>, u32)>,
+        callers: Arc<BTreeSet<String>>,
+    ) -> Self {
+        Self {
+            ingress: self.ingress.clone(),
+            zone: self.zone.clone(),
+            addresses: self.addresses.clone(),
+            summary: self.summary.clone(),
+            ports: self.ports.clone(),
+            sets,
+            callers,
+            ..*self
+        }
+    }
 }
 
 /// An immutable service. Updates replace it, so derived values can be cached.
@@ -220,6 +242,10 @@ impl ServiceDiff {
     }
 }
 
+pub(super) fn protocol_of(tags: &Tags) -> Protocol {
+    tags.get(PROTOCOL_TAG).map_or(Protocol::Tcp, |tag| Protocol::from_tag(tag))
+}
+
 /// Returns whether `tags` contains every tag in `selector`.
 pub(crate) fn includes(tags: &Tags, selector: &Tags) -> bool {
     selector.iter().all(|(key, value)| tags.get(key) == Some(value))
@@ -291,7 +317,7 @@ impl Service {
 
     /// Returns the tag sets of the instances in all zones.
     pub(super) fn all_tag_sets(&self) -> impl Iterator<Item = &Tags> {
-        let remote = self.remotes().flat_map(|remote| remote.sets.iter().map(|(tags, _)| tags));
+        let remote = self.remotes().flat_map(|remote| remote.sets.iter().map(|(tags, _)| &**tags));
         self.members.sets.keys().map(|tags| &**tags).chain(remote)
     }
 
@@ -299,7 +325,7 @@ impl Service {
         let local = self.members.sets.keys().map(|tags| (&**tags, &self.settings.zone));
         let remotes = self.members.remotes.values();
         let remote =
-            remotes.flat_map(|remote| remote.sets.iter().map(|(tags, _)| (tags, &remote.zone)));
+            remotes.flat_map(|remote| remote.sets.iter().map(|(tags, _)| (&**tags, &remote.zone)));
         let from_name = Destination::namespace_of(&self.name);
         let homes = local.chain(remote).map(|(tags, zone)| {
             let namespace = from_name.or_else(|| tags.get(NAMESPACE_LABEL).map(String::as_str));
@@ -333,15 +359,12 @@ impl Service {
     /// Returns the common protocol of the ready instances, or of all if none is ready. A change
     /// closes connections, so an instance that gets no traffic must not cause one.
     fn protocol(&self) -> Option<Protocol> {
-        let from_tags = |tags: &Tags| {
-            tags.get(PROTOCOL_TAG).map_or(Protocol::Tcp, |tag| Protocol::from_tag(tag))
-        };
         let sets = &self.members.sets;
         let local =
-            sets.iter().filter(|(_, count)| count.ready > 0).map(|(tags, _)| from_tags(tags));
+            sets.iter().filter(|(_, count)| count.ready > 0).map(|(tags, _)| protocol_of(tags));
         let remote =
-            self.remotes().flat_map(|remote| remote.sets.iter().map(|(tags, _)| from_tags(tags)));
-        local.chain(remote).min().or_else(|| sets.keys().map(|tags| from_tags(tags)).min())
+            self.remotes().flat_map(|remote| remote.sets.iter().map(|(tags, _)| protocol_of(tags)));
+        local.chain(remote).min().or_else(|| sets.keys().map(|tags| protocol_of(tags)).min())
     }
 
     /// Returns the endpoints in other zones, which are reachable only with mTLS.

@@ -1,9 +1,10 @@
 //! Incremental updates of the `World`.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Tags};
+use higuma_model::spec::{Dataplane, Mesh, MtlsProgress};
 use higuma_model::spec::{Vip, ZONE_TAG, ZoneIngress, ZoneStatus};
 use higuma_model::vip::is_mesh_name;
 use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError};
@@ -12,7 +13,8 @@ use higuma_policy::NAMESPACE_LABEL;
 use super::affected::{self, Affected};
 use super::available::ingress_services;
 use super::refresh::Stale;
-use super::service::{Instance, RemoteEndpoints};
+use super::scope::bounded_callers;
+use super::service::{Instance, MAX_PORTS, RemoteEndpoints, protocol_of};
 use super::{Ingress, World};
 use crate::proxy::Problem;
 
@@ -103,7 +105,7 @@ impl World {
                 self.public_names.extend(Some(key.name()).filter(|name| !is_mesh_name(name)));
             }
             _ => {
-                let ignored = |reason| Problem::new(&key, format!("ignored: {reason}"));
+                let ignored = |reason| Problem::skipped(&key, format!("ignored: {reason}"));
                 let Some(policy) = resource.to_policy().map_err(ignored)? else { return Ok(()) };
                 let (policy, world) =
                     (Arc::new(policy), self.meshes.entry(mesh.clone()).or_default());
@@ -112,7 +114,7 @@ impl World {
                 if policy.reaches_zone(&self.zone)
                     && let Some(problem) = policy.problem()
                 {
-                    self.problems.insert(key.clone(), [Problem::new(&key, problem)].into());
+                    self.problems.insert(key.clone(), [Problem::skipped(&key, problem)].into());
                 }
                 world.policies.insert(key, policy);
             }
@@ -263,13 +265,19 @@ impl World {
         if zone == self.zone {
             return;
         }
-        for ((mesh, service), sets) in ingress_services(ingress) {
-            let sets = sets.into_iter();
-            let with_zone = |tags: &Tags| {
-                let mut tags = tags.clone();
+        for ((mesh, service), offers) in ingress_services(ingress) {
+            let ports: BTreeSet<_> = offers.iter().flat_map(|offer| &offer.ports).collect();
+            let callers = offers.iter().flat_map(|offer| &offer.callers);
+
+            let mut sets = Vec::new();
+            for offer in &offers {
+                let mut tags = offer.tags.clone();
                 tags.entry(ZONE_TAG.to_owned()).or_insert_with(|| zone.to_string());
-                tags
-            };
+                sets.push((Arc::new(tags), offer.instances));
+            }
+            let most_basic = sets.iter().map(|(tags, _)| tags).min_by_key(|tags| protocol_of(tags));
+            let total = offers.iter().fold(0, |total, offer| offer.instances.saturating_add(total));
+
             let remote = Arc::new(RemoteEndpoints {
                 ingress: ingress.key.clone(),
                 zone: zone.clone(),
@@ -277,9 +285,10 @@ impl World {
                 addresses: addresses.clone(),
                 port,
                 silent: ingress.silent,
-                ports: sets.clone().flat_map(|set| &set.ports).copied().collect(),
-                callers: sets.clone().flat_map(|set| &set.callers).cloned().collect(),
-                sets: sets.map(|set| (with_zone(&set.tags), set.instances)).collect(),
+                ports: ports.into_iter().take(MAX_PORTS).copied().collect(),
+                callers: bounded_callers(callers.cloned().collect()),
+                summary: (most_basic.cloned().unwrap_or_default(), total),
+                sets,
             });
             self.meshes.entry(mesh.clone()).or_default().update_members(&service, |members| {
                 members.remotes.insert(ingress.key.clone(), remote);
@@ -316,7 +325,7 @@ impl World {
 }
 
 pub(super) fn ignored(error: SpecDecodeError) -> Problem {
-    Problem::new(&error.key, format!("ignored: {}", error.reason))
+    Problem::skipped(&error.key, format!("ignored: {}", error.reason))
 }
 
 pub(super) fn decode<T: KindSpec>(resource: &Resource) -> Result<T, Problem> {

@@ -151,7 +151,7 @@ impl Requests {
             return Err(Status::unavailable(denial.to_string()));
         }
         let (zone, client) = (&self.zone, &self.caller.client);
-        let state = (&*zone.store.snapshot(), zone.quota);
+        let state = (&*zone.store.snapshot(), zone.quotas.unreserved_total());
         if zone.limits.storage.reserve(client, document, state, Instant::now()) {
             return Ok(());
         }

@@ -4,19 +4,22 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use higuma_model::{ApplyRejection, Check, ClusterVersion, Key, Operation, Resource, Snapshot};
-
-use crate::replica::quota;
+use higuma_model::{
+    Check, ClusterVersion, Key, Ledger, Operation, Owner, Principal, QuotaExceeded, Quotas,
+    Resource, Snapshot,
+};
 
 /// The planner's only access to the store.
 pub(crate) struct Input<'a> {
     state: &'a Snapshot,
     reads: RefCell<BTreeSet<Key>>,
+    /// The totals of `state` and of the planned writes.
+    ledger: RefCell<Ledger>,
 }
 
 impl<'a> Input<'a> {
     pub(super) fn new(state: &'a Snapshot) -> Self {
-        Self { state, reads: RefCell::default() }
+        Self { state, reads: RefCell::default(), ledger: RefCell::new(state.ledger().clone()) }
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<&'a Arc<Resource>> {
@@ -31,15 +34,21 @@ impl<'a> Input<'a> {
         subset
     }
 
-    /// Calls [`quota::growth`]. Every write changes the total, so this read is not recorded: retry
-    /// a failure on a timer.
-    pub(crate) fn growth(
+    /// Charges the puts among `operations`, in addition to those that were charged before. Every write
+    /// changes the totals, so this read is not recorded: retry a failure on a timer.
+    pub(crate) fn charge(
         &self,
-        quota: u64,
-        pending: u64,
+        quotas: &Quotas,
+        owner: &Owner,
         operations: &[Operation],
-    ) -> Result<u64, ApplyRejection> {
-        quota::growth(self.state, quota, pending, operations)
+    ) -> Result<(), QuotaExceeded> {
+        let mut ledger = self.ledger.borrow_mut();
+        for operation in operations {
+            let Operation::Put(draft) = operation else { continue };
+            let stored = self.state.get(&draft.key).map(AsRef::as_ref);
+            ledger.charge(quotas, Principal::Proxy, stored, &draft.to_resource(owner.clone()))?;
+        }
+        Ok(())
     }
 
     pub(crate) fn cluster_version(&self) -> ClusterVersion {

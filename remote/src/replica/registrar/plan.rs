@@ -11,8 +11,8 @@ use higuma_model::resource::labels;
 use higuma_model::spec::{DataplaneInsight, DiscoverySubscription, Presence};
 use higuma_model::vip::Services;
 use higuma_model::{
-    Admission, Check, Document, Draft, Key, Kind, KindSpec, Labels, Loopback, Operation, RequestId,
-    Resource, Role, Snapshot, Timestamp, rfc3339,
+    Admission, Check, Document, Draft, Key, Kind, KindSpec, Labels, Loopback, Operation, Quotas,
+    RequestId, Resource, Role, Snapshot, Timestamp, rfc3339,
 };
 use serde::Serialize;
 use tokio::time::Instant;
@@ -88,8 +88,7 @@ pub(crate) struct PlanContext<'a> {
     pub(crate) time: Timestamp,
     /// Instance ID of this process, recorded in insights.
     pub(crate) instance: &'a str,
-    /// State quota in bytes, enforced on new proxies.
-    pub(crate) quota: u64,
+    pub(crate) quotas: &'a Quotas,
     /// Whether this replica handles disconnected proxies and allocates VIPs.
     pub(crate) is_leader: bool,
     /// `None` in a single-replica zone.
@@ -115,7 +114,7 @@ pub(crate) fn plan(
 ) -> Plan {
     let changed = changed_proxies(view, connected, state, context.now);
     let snapshot = &Input::new(&view.snapshot);
-    let mut planner = Planner { role, snapshot, context, state, plan: Plan::default(), growth: 0 };
+    let mut planner = Planner { role, snapshot, context, state, plan: Plan::default() };
     for key in &changed {
         planner.state.deadlines.remove(key);
         // The name may have been written by an operator or another replica since the stream was admitted.
@@ -216,8 +215,6 @@ pub(crate) struct Planner<'a> {
     pub(crate) context: &'a PlanContext<'a>,
     pub(crate) state: &'a mut PlannerState,
     pub(crate) plan: Plan,
-    /// Bytes that the plan's registrations add.
-    pub(crate) growth: u64,
 }
 
 impl Planner<'_> {
@@ -225,9 +222,12 @@ impl Planner<'_> {
         let snapshot = &self.snapshot.subset(&[key, &Key::mesh_resource(key.mesh())]);
         let (role, now) = (self.role, self.context.time);
         let id = RequestId { at: now, random: 0 };
-        // The addresses were validated when the stream opened.
-        let (strict, disable_mtls, loopback) = (false, false, Loopback::Allowed);
-        let admission = Admission { snapshot, role, id, now, strict, disable_mtls, loopback };
+        // The addresses were validated when the stream opened, and quotas need the whole state.
+        let admission = Admission {
+            strict: false,
+            loopback: Loopback::Allowed,
+            ..Admission::new(snapshot, role, id, now)
+        };
         let mut document = self.document(key, proxy);
         if proxy.starting {
             document.labels.insert(labels::STARTING.to_owned(), "true".to_owned());
@@ -240,12 +240,10 @@ impl Planner<'_> {
                 if let Some(transaction) = admitted.transaction {
                     let operations = &transaction.operations;
                     // Each proxy fit the quota when its stream opened, but together they may not.
-                    match self.snapshot.growth(self.context.quota, self.growth, operations) {
-                        Ok(growth) => self.growth += growth,
-                        Err(error) => {
-                            self.replan_at(key, self.context.now + QUOTA_RETRY_DELAY);
-                            return tracing::warn!(proxy = %key, %error, "failed to register proxy");
-                        }
+                    let quotas = self.context.quotas;
+                    if let Err(error) = self.snapshot.charge(quotas, &role.owner(), operations) {
+                        self.replan_at(key, self.context.now + QUOTA_RETRY_DELAY);
+                        return tracing::warn!(proxy = %key, %error, "failed to register proxy");
                     }
                     self.require_unchanged(key.clone());
                     self.plan.checks.extend(transaction.checks);

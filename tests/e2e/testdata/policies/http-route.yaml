@@ -262,6 +262,7 @@
   - {call: batch api /a, expect: instance=admin}
 
 - name: is skipped and reported for a TCP service
+  skipped: true
   policies:
   - type: MeshHTTPRoute
     name: not-http

@@ -30,6 +30,7 @@
   changes: *patched
 
 - name: a patch that Envoy rejects is skipped
+  skipped: true
   policies:
   - type: MeshProxyPatch
     spec:
@@ -42,6 +43,7 @@
   changes: *patched
 
 - name: a patch that doubles its own depth is skipped
+  skipped: true
   policies:
   - type: MeshProxyPatch
     spec:

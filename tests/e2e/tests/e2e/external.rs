@@ -155,7 +155,10 @@ async fn external_services_work_with_and_without_egress() -> Result<()> {
         server.resource(&ca, "localhost"),
     ]);
     apply(&lab, &documents).await?;
-    apply(&lab, &[server.legacy("broken", http, "other")]).await?;
+    let broken = server.legacy("broken", http, "other").to_string();
+    crate::support::apply(&lab, &broken, "--yes --wait")
+        .fails(5, "skips ExternalService broken")
+        .await?;
     lab.cli("inspect dataplanes").prints("clientKey does not belong to clientCert").await?;
 
     check_calls(&lab, 503).await?;

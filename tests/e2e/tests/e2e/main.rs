@@ -21,6 +21,7 @@ mod gui;
 mod harness;
 mod identity;
 mod inspect;
+mod isolation;
 mod kubernetes;
 mod lab_command;
 mod manifests;

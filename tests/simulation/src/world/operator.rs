@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use higuma_model::{Admission, Document, Loopback, Role, Timestamp};
+use higuma_model::{Admission, Document, Role, Timestamp};
 use higuma_store::{Consistency, Store, WriteError};
 use serde_json::{Value, json};
 
@@ -86,15 +86,8 @@ async fn put(store: &Store, document: Value) -> Outcome {
     };
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX));
-    let admission = Admission {
-        snapshot: &snapshot,
-        role: &Role::Global,
-        id: snapshot.request_id(now, rand::random()),
-        now,
-        strict: true,
-        disable_mtls: false,
-        loopback: Loopback::Denied,
-    };
+    let id = snapshot.request_id(now, rand::random());
+    let admission = Admission::new(&snapshot, &Role::Global, id, now);
     let transaction = match admission.put(document, None) {
         Ok(admitted) => admitted.transaction,
         Err(reason) => return Outcome::Rejected(reason.to_string()),

@@ -33,7 +33,7 @@ pub(crate) async fn edit(args: &EditArgs) -> Result<(), Failure> {
         return Ok(());
     }
     match write(&session, args, &file, (&key, current.modified_at)).await {
-        Ok(version) => args.waiting.until_propagated(&session, version, false).await,
+        Ok(version) => args.waiting.until_propagated(&session, version, &[key]).await,
         Err(failure) => {
             let file = file.keep().context("failed to keep the edited file")?;
             let message = format!("{failure}\nYour version is in {}", file.display());

@@ -8,7 +8,7 @@ pub(super) mod transaction;
 
 use std::io::{IsTerminal as _, stdin};
 
-use higuma_model::{Key, Kind};
+use higuma_model::Key;
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
@@ -32,8 +32,8 @@ pub(crate) async fn apply(args: &ApplyArgs) -> Result<(), Failure> {
         _ if args.batch => apply_batches(&session, args, &batches).await?,
         _ => return Err(Failure::error(transaction::too_large(&documents))),
     };
-    let wrote_zone = documents.iter().any(|document| document.key.kind() == Kind::Zone);
-    args.waiting.until_propagated(&session, version, wrote_zone).await
+    let changed: Vec<_> = documents.iter().map(|document| document.key.clone()).collect();
+    args.waiting.until_propagated(&session, version, &changed).await
 }
 
 /// `higuma diff -f`: prints the changes that `apply` would make.

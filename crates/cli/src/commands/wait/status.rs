@@ -3,10 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use higuma_api::progress::{MeshVersions, SkippedResource};
+use higuma_model::Key;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::args::WaitTarget;
+
+const OTHER_MESHES: &str = "did not wait for the proxies of other meshes, which this change does \
+    not affect; see `higuma check`";
 
 /// The response to `GET /_progress`.
 #[derive(Debug, Default, Deserialize)]
@@ -36,11 +41,13 @@ struct Zone {
     fenced: Option<String>,
     connected_version: u64,
     local_version: Option<u64>,
+    mesh_versions: MeshVersions,
     silent: u64,
     removed: BTreeSet<String>,
     pending: Option<String>,
     rejected: Option<String>,
     replicas: Vec<Replica>,
+    skipped: Vec<SkippedResource>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -78,6 +85,9 @@ pub(super) struct ZoneStatus {
     pub(super) done: u64,
     pub(super) total: u64,
     pub(super) reasons: Vec<String>,
+    pub(super) skipped: Vec<SkippedResource>,
+    /// Whether the server is this zone's own control plane, and has a global.
+    is_local: bool,
 }
 
 /// The propagation state. Later variants take precedence.
@@ -92,14 +102,55 @@ pub(super) enum State {
     Late,
 }
 
+/// The proxies that must confirm a change.
+#[derive(Debug, Default)]
+pub(super) enum Scope {
+    #[default]
+    AllMeshes,
+    /// The proxies of these meshes, and the ingresses and egresses.
+    Meshes(BTreeSet<String>),
+}
+
+impl Scope {
+    /// Returns the scope of a change to these resources.
+    pub(super) fn of(changed: &[Key]) -> Self {
+        let meshes = changed.iter().map(|key| key.owning_mesh().map(str::to_owned));
+        match meshes.collect::<Option<BTreeSet<_>>>() {
+            Some(meshes) if !meshes.is_empty() => Self::Meshes(meshes),
+            _ => Self::AllMeshes,
+        }
+    }
+
+    /// Returns whether a zone has confirmed `version` for the meshes that the change is limited to.
+    fn is_confirmed(&self, versions: &MeshVersions, version: u64) -> bool {
+        match self {
+            Self::AllMeshes => false,
+            Self::Meshes(meshes) => meshes.iter().all(|mesh| versions.get(mesh) >= version),
+        }
+    }
+
+    /// Returns whether the scope includes an item of [`Zone::removed`].
+    fn includes_removed(&self, proxy: &str) -> bool {
+        match (self, proxy.rsplit_once(" of mesh ")) {
+            (Self::Meshes(meshes), Some((_, mesh))) => meshes.contains(mesh),
+            _ => true,
+        }
+    }
+}
+
 /// Evaluates the responses of one wait, so that the removal of a silent proxy does not turn into success.
 #[derive(Default)]
 pub(super) struct Tracker {
+    scope: Scope,
     /// By zone, the proxies that were removed before the wait began.
     removed_before: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Tracker {
+    pub(super) fn new(scope: Scope) -> Self {
+        Self { scope, removed_before: BTreeMap::new() }
+    }
+
     /// Returns the status of each zone, sorted by name.
     pub(super) fn statuses(
         &mut self,
@@ -109,11 +160,13 @@ impl Tracker {
     ) -> Vec<ZoneStatus> {
         let mut statuses = Vec::new();
         for (name, zone) in &progress.zones {
-            let mut status = zone.status(name, target, version);
+            let mut status = zone.status(name, target, &self.scope, version);
             let before =
                 self.removed_before.entry(name.clone()).or_insert_with(|| zone.removed.clone());
             before.retain(|proxy| zone.removed.contains(proxy));
-            for proxy in zone.removed.difference(before).filter(|_| target == WaitTarget::Proxies) {
+            let removed = zone.removed.difference(before);
+            let removed = removed.filter(|proxy| self.scope.includes_removed(proxy));
+            for proxy in removed.filter(|_| target == WaitTarget::Proxies) {
                 status.total += 1;
                 status.add(State::Unknown, format!("{proxy} was removed without confirming"));
             }
@@ -126,6 +179,8 @@ impl Tracker {
             done: 0,
             total: 0,
             reasons: vec![zone.reason.clone()],
+            skipped: Vec::new(),
+            is_local: false,
         }));
         statuses.sort_by(|a, b| a.zone.cmp(&b.zone));
         statuses
@@ -133,11 +188,19 @@ impl Tracker {
 }
 
 impl Zone {
-    fn status(&self, name: &str, target: WaitTarget, version: u64) -> ZoneStatus {
+    fn status(&self, name: &str, target: WaitTarget, scope: &Scope, version: u64) -> ZoneStatus {
         let total = if target == WaitTarget::Zones { 1 } else { self.proxies + self.silent };
-        let (zone, state) = (name.to_owned(), State::Confirmed);
-        let mut status =
-            ZoneStatus { zone, state, online: true, done: 0, total, reasons: Vec::new() };
+        let mut status = ZoneStatus {
+            zone: name.to_owned(),
+            state: State::Confirmed,
+            online: true,
+            done: 0,
+            total,
+            reasons: Vec::new(),
+            // Until the proxies have a change, they may still report what it corrects.
+            skipped: if target == WaitTarget::Proxies { self.skipped.clone() } else { Vec::new() },
+            is_local: self.local_version.is_some(),
+        };
         // On a zone server, `version` refers to the local store and is not comparable to global
         // versions.
         let (is_local, upstream) = match self.local_version {
@@ -152,6 +215,11 @@ impl Zone {
             status.add(State::Late, format!("control plane is at version {}", self.received));
         } else if target == WaitTarget::Proxies {
             self.check_proxies(&mut status, version, upstream);
+            if !status.is_settled() && scope.is_confirmed(&self.mesh_versions, version) {
+                status.state = State::Confirmed;
+                status.done = status.total;
+                status.reasons = vec![OTHER_MESHES.to_owned()];
+            }
         } else {
             self.check_replicas(&mut status, upstream);
         }
@@ -213,6 +281,16 @@ impl ZoneStatus {
         self.reasons.push(reason);
     }
 
+    /// Returns whether `resource` is the one that the server stores under `key`, and not one with the
+    /// same name at another owner.
+    pub(super) fn is_written_here(&self, resource: &SkippedResource, key: &Key) -> bool {
+        let owner = if self.is_local { self.zone.as_str() } else { "" };
+        resource.zone == owner
+            && resource.r#type == key.kind().name()
+            && resource.mesh == key.mesh()
+            && resource.name == key.name()
+    }
+
     /// Returns whether the wait is over for this zone.
     pub(super) fn is_settled(&self) -> bool {
         self.state <= State::Confirmed
@@ -226,7 +304,7 @@ impl ZoneStatus {
     pub(super) fn to_json(&self) -> Value {
         let reason = Some(self.reason()).filter(|reason| !reason.is_empty());
         json!({"online": self.online, "arrived": self.state == State::Confirmed, "state": self.state,
-            "done": self.done, "of": self.total, "reason": reason})
+            "done": self.done, "of": self.total, "reason": reason, "skipped": self.skipped})
     }
 }
 

@@ -94,3 +94,18 @@ fn reports_proxy_removed_during_wait() {
     assert_eq!(status.state, State::Unknown);
     assert_eq!(status.reason(), "web-1 was removed without confirming");
 }
+
+#[test]
+fn change_waits_only_for_the_meshes_that_it_affects() {
+    let progress = east(json!({"version": 0, "silent": 1, "meshVersions": {"": 12, "stuck": 0}}));
+    let is_confirmed = |changed: &[Key]| {
+        let mut tracker = Tracker::new(Scope::of(changed));
+        tracker.statuses(&progress, WaitTarget::Proxies, 12)[0].is_settled()
+    };
+    let policy = |mesh: &str| Key::new(Kind::MeshTimeout, mesh, "slow");
+
+    assert!(is_confirmed(&[policy("shop"), Key::mesh_resource("shop")]));
+    assert!(!is_confirmed(&[policy("shop"), policy("stuck")]));
+    assert!(!is_confirmed(&[policy("shop"), Key::new(Kind::Zone, "", "east")]));
+    assert!(!is_confirmed(&[]));
+}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::{MAX_ZONE_POLICY_BYTES, change_warnings, hashed_name, zone_copy_key};
+use crate::{change_warnings, hashed_name, zone_copy_key};
 
 const ROLE_FIELD: &str = r#"labels["kuma.io/policy-role"]"#;
 
@@ -138,28 +138,6 @@ fn copies_are_read_only_and_their_names_are_reserved() {
         }
         assert!(admission.put(timeout("slow", &[], &[to_mesh()]), None).unwrap().created);
     }
-}
-
-#[test]
-fn limits_total_size_of_zone_policies() {
-    let mut large = stored(&east(), timeout("large", &[], &[to_mesh()]));
-    large.spec = Spec::Json(" ".repeat(MAX_ZONE_POLICY_BYTES).into());
-    let state = testing::snapshot([default_mesh(), large]);
-    let rejection = put(&state, &east(), timeout("slow", &[], &[to_mesh()])).unwrap_err();
-    assert!(rejection.to_string().contains("the policies of zone east would exceed"));
-    assert!(put(&state, &east(), timeout("large", &[], &[to_mesh()])).is_ok(), "it shrinks");
-    assert!(put(&state, &Role::Zone("west".into()), timeout("slow", &[], &[to_mesh()])).is_ok());
-}
-
-#[test]
-fn one_mesh_cannot_use_up_zone_policy_quota() {
-    let mut large = stored(&east(), timeout("large", &[], &[to_mesh()]));
-    large.spec = Spec::Json(" ".repeat(MAX_ZONE_POLICY_BYTES / 2).into());
-    let state = testing::snapshot([default_mesh(), large.clone()]);
-    assert!(put(&state, &east(), timeout("slow", &[], &[to_mesh()])).is_err());
-    large.key = Key::new(large.key.kind(), "other", "large");
-    let state = testing::snapshot([default_mesh(), large]);
-    assert!(put(&state, &east(), timeout("slow", &[], &[to_mesh()])).is_ok());
 }
 
 #[test]

@@ -55,20 +55,24 @@ fn application_cannot_keep_a_name_from_a_system_object() {
     import(SYSTEM_OBJECT, APPLICATION_OBJECT).unwrap();
 }
 
+fn validate(role: &Role, document: &Document) -> Result<Vec<String>, Rejection> {
+    role.validate(document, Principal::Administrator, Quotas::DEFAULT)
+}
+
 #[test]
 fn rejects_labels_that_keep_a_resource_from_syncing() {
     let disabled = [(labels::KDS_SYNC, "disabled")];
-    let error = Role::Global.validate(&policy(&disabled)).unwrap_err().to_string();
+    let error = validate(&Role::Global, &policy(&disabled)).unwrap_err().to_string();
     assert!(error.contains("would take effect in no zone"), "{error}");
-    east().validate(&policy(&disabled)).unwrap();
+    validate(&east(), &policy(&disabled)).unwrap();
 
     let mut proxy = web().document();
     proxy.labels = policy(&disabled).labels;
-    let error = east().validate(&proxy).unwrap_err().to_string();
+    let error = validate(&east(), &proxy).unwrap_err().to_string();
     assert!(error.contains("a proxy cannot hide"), "{error}");
 
     let mut large = policy(REST);
     large.labels = (0..2000).map(|number| (number.to_string(), String::new())).collect();
-    let error = Role::Global.validate(&large).unwrap_err().to_string();
+    let error = validate(&Role::Global, &large).unwrap_err().to_string();
     assert!(error.contains("at most 1024"), "{error}");
 }

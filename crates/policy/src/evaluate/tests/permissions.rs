@@ -138,3 +138,25 @@ fn permission_that_is_not_understood_denies_everyone() {
     let narrow = legacy("narrow", "SERVICE: api").replace("{sources", "{when: sunday, sources");
     assert_eq!(allowed(&Fixture::new(&[&narrow, &old])), [0; 4]);
 }
+
+#[test]
+fn permissions_that_expand_too_much_deny_all_calls() {
+    let policy = |name: &str, items: usize, actions: [&str; 2]| {
+        let target = |number: usize| format!("{{kind: MeshService, name: {name}-{number}}}");
+        let targets = Vec::from_iter((0..items).map(target));
+        let items = targets.iter().map(String::as_str).zip(actions.into_iter().cycle());
+        from(name, &Vec::from_iter(items))
+    };
+    let web = from("web", &[("{kind: MeshService, name: web}", "Allow")]);
+
+    let long = policy("long", 2000, ["Allow", "Allow"]);
+    assert_eq!(allowed(&Fixture::new(&[&web, &long])), [1, 1, 0, 0]);
+
+    let longer = policy("longer", 2000, ["Allow", "Allow"]);
+    let alternating = policy("alternating", 1000, ["Allow", "Deny"]);
+    for policies in [&[&*web, &long, &longer][..], &[&web, &alternating]] {
+        let fixture = Fixture::new(policies);
+        assert_eq!(allowed(&fixture), [0; 4]);
+        assert!(fixture.inbound(0).1.notes[0].message.contains("are denied"));
+    }
+}

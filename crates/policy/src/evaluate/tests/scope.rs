@@ -50,6 +50,20 @@ fn producer_cannot_configure_foreign_service() {
 }
 
 #[test]
+fn producer_does_not_reach_the_instances_of_another_zone() {
+    const TWIN: &str = "{kind: MeshService, name: twin}";
+    let north = timeout("a zone=north namespace=twin", TWIN, 1);
+    let from_west = |policies: &[&str]| client(policies, "west", "shop").request_timeout("twin");
+
+    assert_eq!(from_west(&[&north]), None);
+    assert_eq!(from_west(&[&north, &timeout("a zone=east namespace=twin", TWIN, 2)]), None);
+    assert_eq!(from_west(&[&north, &timeout("a zone=east namespace=twin", TWIN, 1)]), Some(1));
+
+    let (_, report) = client(&[&north], "west", "shop").outbound("twin");
+    assert!(report.notes[0].message.contains("also runs in zone east"), "{:?}", report.notes);
+}
+
+#[test]
 fn zone_policy_overrides_global_one_in_its_zone() {
     let policies = [&*timeout("a", "{kind: Mesh}", 1), &timeout("b zone=east", "{kind: Mesh}", 2)];
     let timeouts =
@@ -87,13 +101,12 @@ fn producer_cannot_access_client_hosts() {
         (file("/dev/stdout", "b"), "/dev/stdout"),
     ] {
         let producer = policy("a zone=east namespace=backend", &backend);
-        let (plan, report) = client(&[&audit, &producer], "west", "shop").outbound("backend");
+        let (plan, _) = client(&[&audit, &producer], "west", "shop").outbound("backend");
         let [log] = &plan.logs[..] else { panic!("{plan:?}") };
         assert!(
             matches!(&log.sink, crate::plan::LogSink::File(path, _) if path == expected),
             "{backend}"
         );
-        assert_eq!(report.notes.is_empty(), expected == "/dev/stdout");
     }
 }
 

@@ -102,7 +102,7 @@ impl Rule {
         };
         let message =
             format!("backend {service:?} {}, so the filters are skipped", backend::FOREIGN);
-        cx.note(&filters, Severity::Skipped, message);
+        cx.note(&filters, Severity::Incomplete, message);
         &[]
     }
 
@@ -144,7 +144,7 @@ impl Rule {
             let field = format!("{at}.default.{field}");
             let destination = backend.destination(&field, cx).map_err(|reference| {
                 let message = format!("backend {reference} does not exist, so {effect}");
-                cx.note(&field, Severity::Skipped, message);
+                cx.note(&field, Severity::Incomplete, message);
             });
             let destination = destination.ok()?;
             let reason = match cx.cx.services.protocol(&destination.service) {
@@ -154,7 +154,7 @@ impl Rule {
                 None => "has no instances",
             };
             let message = format!("backend {:?} {reason}, so {effect}", destination.service);
-            cx.note(&field, Severity::Skipped, message);
+            cx.note(&field, Severity::Incomplete, message);
             None
         };
         let shares = self.backends().iter().filter(|backend| backend.weight() > 0).map(|backend| {

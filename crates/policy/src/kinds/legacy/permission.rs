@@ -27,7 +27,7 @@ impl PolicyType for TrafficPermission {
 
     fn inbound(conf: &Self, _: &Client, cx: &mut Apply<'_>, plan: &mut InboundPlan) -> Applied {
         for source in &conf.sources {
-            plan.access.add_from_item(Client::Tagged(source.tags.clone()), Decision::Allow);
+            plan.access.add_from_item(Client::Tagged(source.tags.clone().into()), Decision::Allow);
         }
         plan.access.legacy = Some(cx.set_by("sources").clone());
         Ok(())

@@ -243,7 +243,7 @@ impl PolicyType for TrafficRoute {
         plan.protocol = all.filter_map(|backend| cx.cx.services.protocol(&backend.service)).min();
         if !conf.http.is_empty() && plan.protocol.is_some() && !plan.is_http() {
             let message = "conf.http is skipped, because a destination is not an HTTP service";
-            cx.note("http", Severity::Skipped, message.to_owned());
+            cx.note("http", Severity::Incomplete, message.to_owned());
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! TrafficTrace: traces requests to one of the backends in the Mesh's `tracing`.
 
+use std::net::Ipv6Addr;
 use std::sync::Arc;
 
 use schemars::JsonSchema;
@@ -52,12 +53,14 @@ impl TracingBackend {
         } else {
             let (host, port) =
                 (self.conf["address"].as_str().unwrap_or_default(), &self.conf["port"]);
-            let url = if host.contains(':') {
-                format!("http://[{host}]:{port}")
+            let url = if host.parse::<Ipv6Addr>().is_ok() {
+                Some(format!("http://[{host}]:{port}"))
             } else {
-                format!("http://{host}:{port}")
+                formats::is_hostname(host).then(|| format!("http://{host}:{port}"))
             };
-            let agent = collector(&url)
+            let agent = url
+                .filter(|_| port.is_number())
+                .and_then(|url| collector(&url))
                 .ok_or_else(|| Violation::new("conf", "must have an address and a port"))?;
             (agent, Tracer::Datadog { splits_service: self.conf["splitService"] == true })
         };

@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::{ANY_DESTINATION, PROXIES_OR_ROUTE, Unused};
 use crate::evaluate::Apply;
-use crate::kind::{Applied, Conf, PolicyType, Section, Shape, Usage};
+use crate::kind::{Applied, Conf, PolicyType, Section, Shape, Usage, items};
 use crate::plan::{ClusterSettings, LoadBalancer, OutboundPlan, RoutePlan};
+use crate::role::PolicyRole;
 use crate::schema::formats::Decimal;
 use crate::violation::Field;
 use hash::Hash;
@@ -20,6 +22,9 @@ use locality::LocalityAwareness;
 /// Envoy's defaults.
 const MIN_RING_SIZE: u64 = 1024;
 const MAX_RING_SIZE: u64 = 8 << 20;
+/// In a producer policy, the default maximum size of a ring as a multiple of its minimum. Envoy
+/// grows a ring to its maximum if the weights of the instances differ enough.
+const PRODUCER_RING_GROWTH: u64 = 4;
 
 /// How a client chooses an instance.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -87,7 +92,7 @@ struct RingHash {
     /// Defaults to 1024.
     #[schemars(range(min = 1, max = 8_000_000))]
     min_ring_size: Option<u64>,
-    /// Defaults to 8388608.
+    /// Defaults to 8388608, and in a producer policy to four times minRingSize.
     #[schemars(range(min = 1, max = 8_000_000))]
     max_ring_size: Option<u64>,
     /// An older place for the top-level hashPolicies.
@@ -113,8 +118,44 @@ struct Maglev {
     hash_policies: Option<Vec<Hash>>,
 }
 
+impl RingHash {
+    fn max_size(&self, role: PolicyRole) -> u64 {
+        if let Some(size) = self.max_ring_size {
+            return size;
+        }
+        if role != PolicyRole::Producer {
+            return MAX_RING_SIZE;
+        }
+        let min_size = self.min_ring_size.unwrap_or(MIN_RING_SIZE);
+        (PRODUCER_RING_GROWTH * min_size).min(MAX_RING_SIZE)
+    }
+}
+
+/// The memory that a producer policy's hash table takes in each client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HashTable {
+    /// The path of the load balancer, relative to the spec.
+    pub field: String,
+    pub bytes: u64,
+}
+
+/// Returns the hash tables in the canonical spec of a producer MeshLoadBalancingStrategy.
+pub fn hash_tables(spec: &Value) -> Vec<HashTable> {
+    let mut tables = Vec::new();
+    for (index, item) in items(&spec["to"]).iter().enumerate() {
+        let Ok(balancer) = Balancer::deserialize(&item["default"]["loadBalancer"]) else {
+            continue;
+        };
+        let Ok(plan) = balancer.to_plan(PolicyRole::Producer) else { continue };
+
+        let field = format!("to[{index}].default.loadBalancer");
+        tables.push(HashTable { field, bytes: plan.table_bytes() });
+    }
+    tables
+}
+
 impl Balancer {
-    fn to_plan(&self) -> Result<LoadBalancer, &'static str> {
+    fn to_plan(&self, role: PolicyRole) -> Result<LoadBalancer, &'static str> {
         Ok(match self.r#type {
             Algorithm::RoundRobin => LoadBalancer::RoundRobin,
             Algorithm::Random => LoadBalancer::Random,
@@ -123,7 +164,7 @@ impl Balancer {
                 bias: self.least_request.active_request_bias.as_ref().map(Decimal::thousandths),
             },
             Algorithm::RingHash => {
-                let max_size = self.ring_hash.max_ring_size.unwrap_or(MAX_RING_SIZE);
+                let max_size = self.ring_hash.max_size(role);
                 let min_size =
                     self.ring_hash.min_ring_size.unwrap_or_else(|| MIN_RING_SIZE.min(max_size));
                 if min_size > max_size {
@@ -155,7 +196,9 @@ impl Conf for MeshLoadBalancingStrategy {
         );
         let (at, Some(balancer)) = (at.field("loadBalancer"), &self.load_balancer) else { return };
         at.ensure(usage != Usage::Route, "", reason);
-        balancer.to_plan().err().into_iter().for_each(|reason| at.reject(reason));
+        if let Err(reason) = balancer.to_plan(PolicyRole::System) {
+            at.reject(reason);
+        }
         let nested = [
             ("ringHash", &balancer.ring_hash.hash_policies),
             ("maglev", &balancer.maglev.hash_policies),
@@ -204,9 +247,11 @@ impl PolicyType for MeshLoadBalancingStrategy {
         Ok(())
     }
 
-    fn cluster(conf: &Self, _: &mut Apply<'_>, cluster: &mut ClusterSettings) -> Applied {
+    fn cluster(conf: &Self, cx: &mut Apply<'_>, cluster: &mut ClusterSettings) -> Applied {
         let locality = conf.locality_awareness.to_plan();
-        cluster.balancer = match conf.load_balancer.as_ref().map(Balancer::to_plan).transpose()? {
+        let role = cx.role("loadBalancer.type");
+        let balancer = conf.load_balancer.as_ref().map(|balancer| balancer.to_plan(role));
+        cluster.balancer = match balancer.transpose()? {
             // Envoy's random choice ignores the weights that express affinity.
             Some(LoadBalancer::Random) if !locality.affinity.is_empty() => {
                 Some(LoadBalancer::RoundRobin)

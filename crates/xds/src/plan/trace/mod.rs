@@ -65,7 +65,7 @@ impl Sidecar<'_> {
         let (outbound, mut report) = (self.outbound(destination), Report::detailed());
         let selection = self.policies.outbound(&destination.service, self.mesh);
         selection.outbound(destination, self.context(), &mut report);
-        let skipped = report.notes.iter().filter(|note| note.severity == Severity::Skipped);
+        let skipped = report.notes.iter().filter(|note| note.severity != Severity::Overridden);
         trace.steps.extend(skipped.map(|note| {
             Step::warning(Hop::Route, &note.message).by(Some(policy_ref(&note.policy)))
         }));
@@ -203,7 +203,7 @@ impl Sidecar<'_> {
         }
         for (name, ingresses) in zones {
             let remotes = || service.remotes().filter(|remote| remote.zone == name);
-            let sets = remotes().flat_map(|remote| &remote.sets).map(|(set, _)| set);
+            let sets = remotes().flat_map(|remote| &remote.sets).map(|(set, _)| &**set);
             let sets = sets.filter(|set| includes(set, tags));
             let has_own_permissions = remotes().any(|remote| !remote.callers.is_empty());
             backend.zones.push(RemoteZone {

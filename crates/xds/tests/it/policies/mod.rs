@@ -1,15 +1,15 @@
 //! Properties of all policy kinds. Specs are generated from the kinds' schemas, so a new kind needs
-//! at most some entries in the YAML files of this directory.
+//! at most some entries in the YAML files of this directory and of `higuma_testkit::specs`.
 
 mod accepted;
 mod effective;
-mod specs;
 
 use std::path::Path;
 use std::sync::LazyLock;
 
-use higuma_model::{Document, Key, Kind, Labels, Loopback, Resource, Snapshot, Spec};
-use higuma_policy::{PolicyKind, Violation};
+use higuma_model::{Key, Kind, Loopback, Resource, Snapshot};
+use higuma_policy::PolicyKind;
+use higuma_testkit::specs::{self, admit};
 use higuma_xds::{Config, Proxy, World};
 use serde_json::Value as Json;
 
@@ -28,14 +28,6 @@ fn kinds() -> impl Iterator<Item = (Kind, &'static PolicyKind)> {
         .iter()
         .filter(move |kind| !is_patch(kind))
         .filter_map(|kind| Some((*kind, kind.info().policy?)))
-}
-
-/// Validates a spec as the API does, and returns what it would store.
-fn admit(kind: Kind, spec: &Json) -> Result<Spec, Vec<Violation>> {
-    let (mesh, name) = ("default".to_owned(), "policy".to_owned());
-    let spec = spec.as_object().expect("a spec is an object").clone();
-    let document = Document { kind, mesh, name, labels: Labels::new(), spec };
-    higuma_model::check(&document, true).map(|validated| validated.spec)
 }
 
 /// Returns the configurations of the sidecar and the ingress in `mesh.yaml`, with valid `policies`.

@@ -45,7 +45,7 @@ impl Fixture {
             settled_at: self.start + GRACE,
             time: Timestamp(2_000),
             instance,
-            quota: higuma_model::DEFAULT_QUOTA_BYTES,
+            quotas: Quotas::DEFAULT,
             is_leader: true,
             replicas: None,
         };

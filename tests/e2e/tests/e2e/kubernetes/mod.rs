@@ -33,6 +33,7 @@ async fn standalone_zone_runs_workloads() -> Result<()> {
         resources::check_rendering(cluster).await?;
         resources::check_validation(cluster).await?;
         resources::check_sources(cluster).await?;
+        resources::check_tenants(cluster).await?;
         workloads::check(cluster).await
     })
     .await

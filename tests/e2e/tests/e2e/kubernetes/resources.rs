@@ -22,6 +22,7 @@ pub(super) async fn check_rendering(cluster: &Cluster) -> Result<()> {
     };
     let zone = json!({"egress": {"enabled": true}, "ingress": {"enabled": true, "publicPort": 443, "publicAddress": "a.test"}, "controlPlane": {
         "replicas": 3, "kdsGlobalAddress": "g:1", "tls": {"join": {"ca": "a\nb", "cert": "c", "key": "k"}},
+        "quotas": ["zone.services=9", "mesh.services=8"], "namespaceCapabilities": [], "systemNamespaces": ["a"],
         "envVars": {"HIGUMA_LOG": "debug"}, "tolerations": [{"operator": "Exists"}]}});
     let global = json!({"controlPlane": {"mode": "global", "tls": {"extraNames": ["a", "b"]}}});
     let [helm, own] =
@@ -109,4 +110,47 @@ pub(super) async fn check_sources(cluster: &Cluster) -> Result<()> {
     let secret = "secret generic key --type system.kuma.io/secret --from-literal value=a";
     cluster.run(&format!("kubectl -n kuma-system create {secret}")).await?;
     cluster.wait_for(&format!("{HIGUMA} get secrets"), "key").await.map(drop)
+}
+
+/// An application's namespace can reach neither the hosts nor the quotas of the others.
+pub(super) async fn check_tenants(cluster: &Cluster) -> Result<()> {
+    cluster.run("kubectl create namespace evil; kubectl create namespace higuma-system").await?;
+    let object = |kind: &str, name: &str, namespace: &str, spec: Value| {
+        let metadata = json!({"name": name, "namespace": namespace});
+        json!({"apiVersion": "kuma.io/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec})
+    };
+    let to = |target: Value, conf: Value| json!({"to": [{"targetRef": target, "default": conf}]});
+
+    let ring = json!({"type": "RingHash", "ringHash": {"minRingSize": 8_000_000}});
+    let ring = to(json!({"kind": "MeshService", "name": "evil"}), json!({"loadBalancer": ring}));
+    let file = json!({"backends": [{"type": "File", "file": {"path": "/etc/profile"}}]});
+    let file = to(json!({"kind": "Mesh"}), file);
+    let timeouts = timeout("a", "1s")["spec"].take();
+    for (object, error) in [
+        (object("MeshLoadBalancingStrategy", "a", "evil", ring), "proxy-memory quota"),
+        (object("MeshAccessLog", "a", "evil", file), "controlPlane.namespaceCapabilities"),
+        (object("MeshTimeout", "a", "higuma-system", timeouts.clone()), "not a system namespace"),
+    ] {
+        let apply = cluster.sh("kubectl apply -f -").stdin(&object.to_string());
+        apply.exits(1).await?.assert_stderr(error);
+    }
+
+    // Each of these has about 80 kB.
+    let deny = |number: usize| {
+        let client =
+            json!({"kind": "MeshService", "name": format!("{number}-{}", "a".repeat(240))});
+        json!({"targetRef": client, "default": {"action": "Deny"}})
+    };
+    for number in 0..8 {
+        let spec = json!({"from": Value::from_iter((0..256).map(deny))});
+        let permission = object("MeshTrafficPermission", &format!("large-{number}"), "evil", spec);
+        cluster.sh("kubectl create -f -").stdin(&permission.to_string()).ok().await?;
+    }
+    let statuses = "kubectl -n evil get meshtrafficpermissions -o jsonpath='{.items[*].status}'";
+    cluster.wait_for(statuses, "--quota namespace/evil.policies=LIMIT").await?;
+    cluster.apply("own.json", &object("MeshTimeout", "own", "shop", timeouts).to_string()).await?;
+    cluster.wait_for(&format!("{HIGUMA} inspect quotas evil"), "policies").await?;
+
+    cluster.run("kubectl -n evil delete meshtrafficpermissions --all").await?;
+    cluster.run("kubectl -n shop delete meshtimeout own").await.map(drop)
 }

@@ -36,6 +36,8 @@ pub(super) struct Row {
     warning: String,
     /// Text that `inspect dataplanes` must report with the policies, and not without them.
     problem: Option<String>,
+    /// Whether `apply --wait` must fail, because a zone skips one of the policies.
+    skipped: bool,
     /// Text with which `apply` must reject the policies.
     error: Option<String>,
 }
@@ -74,7 +76,9 @@ impl Row {
             ensure!(!is_reported, "the problem is reported without the policies");
         }
 
-        let output = mesh.lab.apply(&collectors.expand(manifests(&self.policies))).await?;
+        let apply = mesh.lab.cli("apply --yes -f - --wait --timeout 100s");
+        let apply = apply.stdin(&collectors.expand(manifests(&self.policies)));
+        let output = apply.exits(if self.skipped { 5 } else { 0 }).await?;
         ensure!(output.stderr.contains(&self.warning), "expected {:?}, but {output}", self.warning);
         self.verify_probes(mesh).await?;
         // Checked last, so that late mirrored copies of these calls would have arrived.

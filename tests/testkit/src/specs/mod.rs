@@ -2,9 +2,9 @@
 
 use std::sync::LazyLock;
 
-use higuma_model::Kind;
+use higuma_model::{Document, Kind, Labels, Spec, Violation};
 use proptest::strategy::{Strategy as _, ValueTree as _};
-use proptest::test_runner::TestRunner;
+use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use serde_json::{Map, Value as Json, json};
 
 const MAX_REPAIRS: usize = 12;
@@ -12,24 +12,36 @@ const MAX_REPAIRS: usize = 12;
 const MAP_KEY: &str = "x-key";
 
 static VALUES: LazyLock<Json> =
-    LazyLock::new(|| serde_saphyr::from_str(&super::read("values.yaml")).expect("valid YAML"));
+    LazyLock::new(|| serde_saphyr::from_str(include_str!("values.yaml")).expect("valid YAML"));
 
 /// The field names and list indexes that lead to a part of a spec.
-pub(super) type Path = [String];
+pub type Path = [String];
+
+/// Validates a spec as the API does, and returns what it would store.
+pub fn admit(kind: Kind, spec: &Json) -> Result<Spec, Vec<Violation>> {
+    let document = Document {
+        kind,
+        mesh: "default".to_owned(),
+        name: "policy".to_owned(),
+        labels: Labels::new(),
+        spec: spec.as_object().expect("a spec is an object").clone(),
+    };
+    higuma_model::check(&document, true).map(|validated| validated.spec)
+}
 
 fn list(value: &Json) -> &[Json] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// Returns a list of strings from `values.yaml`.
-pub(super) fn words(name: &str) -> Vec<&'static str> {
+pub fn words(name: &str) -> Vec<&'static str> {
     let words: Vec<_> = list(&VALUES["words"][name]).iter().filter_map(Json::as_str).collect();
     assert!(!words.is_empty(), "values.yaml has no words for {name}");
     words
 }
 
 /// Returns the schemas of the supported fields, items or entries in `schema`. A leaf has none.
-pub(super) fn children(schema: &Json) -> Vec<(&str, &Json)> {
+pub fn children(schema: &Json) -> Vec<(&str, &Json)> {
     let fields = schema["properties"].as_object().into_iter().flatten();
     let fields = fields.filter(|(_, field)| field.get("x-unsupported").is_none());
     let entry = Some(&schema["additionalProperties"]).filter(|entry| entry["type"] == "object");
@@ -48,12 +60,13 @@ fn is_required(schema: &Json, name: &str) -> bool {
     list(&schema["required"]).iter().any(|required| required == name)
 }
 
-pub(super) fn pointer(path: &Path) -> String {
+/// Returns the JSON pointer for a path.
+pub fn pointer(path: &Path) -> String {
     path.iter().flat_map(|step| ["/", step.as_str()]).collect()
 }
 
 /// Returns the `ordinary` or `extreme` values of the leaf at `path`.
-pub(super) fn values(schema: &Json, path: &Path, class: &str) -> Vec<Json> {
+pub fn values(schema: &Json, path: &Path, class: &str) -> Vec<Json> {
     if let Some(values) = schema["enum"].as_array() {
         return values.clone();
     }
@@ -82,45 +95,58 @@ pub(super) fn values(schema: &Json, path: &Path, class: &str) -> Vec<Json> {
     [known, list(&schema["examples"])].concat()
 }
 
-pub(super) struct Generator {
+/// A source of random specs and numbers.
+#[derive(Debug)]
+pub struct Generator {
     runner: TestRunner,
     /// A leaf that every spec has. Such specs are small and have only ordinary values.
     focus: Option<Vec<String>>,
 }
 
 impl Generator {
-    pub(super) fn random() -> Self {
+    /// Creates a generator that always produces the same sequence for a seed.
+    pub fn seeded(seed: u64) -> Self {
+        let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
+        Self { runner: TestRunner::new_with_rng(Config::default(), rng), focus: None }
+    }
+
+    /// Creates a generator that `PROPTEST_RNG_SEED` makes repeatable.
+    pub fn random() -> Self {
         Self { runner: TestRunner::default(), focus: None }
     }
 
-    pub(super) fn with_leaf(path: &Path) -> Self {
+    /// Creates a generator of small specs that all have the leaf at `path`.
+    pub fn with_leaf(path: &Path) -> Self {
         Self { runner: TestRunner::deterministic(), focus: Some(path.to_vec()) }
     }
 
     /// Returns the number of cases to run, which `PROPTEST_CASES` can raise.
-    pub(super) fn cases(&self) -> usize {
+    pub fn cases(&self) -> usize {
         self.runner.config().cases.max(256) as usize
     }
 
-    pub(super) fn below(&mut self, limit: usize) -> usize {
-        (0..limit).new_tree(&mut self.runner).unwrap().current()
+    /// Returns a number less than `limit`.
+    pub fn below(&mut self, limit: usize) -> usize {
+        (0..limit).new_tree(&mut self.runner).expect("invariant: a range has no filter").current()
     }
 
-    pub(super) fn pick<T: Clone>(&mut self, values: &[T]) -> T {
+    /// Returns one of `values`.
+    pub fn pick<T: Clone>(&mut self, values: &[T]) -> T {
         values[self.below(values.len())].clone()
     }
 
-    fn chance(&mut self, percent: usize) -> bool {
+    /// Returns true with a probability in percent.
+    pub fn chance(&mut self, percent: usize) -> bool {
         self.below(100) < percent
     }
 
     /// Tries to generate a valid spec. The schema lacks the rules that relate fields to each other,
     /// so the parts that validation rejects are dropped or generated again.
-    pub(super) fn spec(&mut self, kind: Kind) -> Option<Json> {
+    pub fn spec(&mut self, kind: Kind) -> Option<Json> {
         let schema = kind.info().policy?.schema();
         let mut spec = self.value(schema, &[]);
         for _ in 0..MAX_REPAIRS {
-            let Err(violations) = super::admit(kind, &spec) else { return Some(spec) };
+            let Err(violations) = admit(kind, &spec) else { return Some(spec) };
             for violation in violations {
                 // A map is replaced as a whole.
                 let field = violation.field.split("[\"").next().unwrap_or_default();
@@ -147,7 +173,10 @@ impl Generator {
         };
         let is_present = value.get(step).is_some();
         if is_last && is_present && !is_required(schema, step) && self.chance(70) {
-            value.as_object_mut().unwrap().shift_remove(step);
+            value
+                .as_object_mut()
+                .expect("invariant: only objects have optional parts")
+                .shift_remove(step);
         } else if let Some(part) = value.pointer_mut(&format!("/{step}")) {
             self.repair(child, part, path, depth + 1);
         } else if value.is_object() {

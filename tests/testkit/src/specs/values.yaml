@@ -1,5 +1,5 @@
 # Values for generated specs, by field name with or without its parent, else by format, else by type. The schema's examples are
-# added. Ordinary values are valid, and the first selects the sidecar in mesh.yaml. Extreme values
+# added. Ordinary values are valid, and the first selects the sidecar of the xDS tests. Extreme values
 # need not be valid, but Envoy must accept those that are.
 fields:
   namespace: {ordinary: [shop, other], extreme: [shop, ""]}

@@ -1,0 +1,164 @@
+use serde_json::json;
+
+use super::*;
+use crate::testing::{self, dataplane};
+use crate::{Capabilities, Key, Kind, Labels, Principal, Resource, Spec, labels};
+
+const NAMESPACE: Principal = Principal::Namespace(Capabilities::NONE);
+const USER: Principal = Principal::User(Capabilities::NONE);
+
+fn quotas(settings: &str) -> Quotas {
+    let settings = settings.split(',').map(|setting| setting.parse().unwrap());
+    Quotas::new(DEFAULT_QUOTA_BYTES, settings.collect())
+}
+
+/// Returns a policy of zone east with a spec of `bytes`, from a Kubernetes namespace or else from REST.
+fn policy(namespace: Option<&str>, bytes: usize) -> Resource {
+    let mut resource = Resource {
+        key: Key::new(Kind::MeshTimeout, "default", "policy"),
+        labels: Labels::new(),
+        spec: Spec::Json(json!({"padding": " ".repeat(bytes)}).to_string().into()),
+        ..testing::mesh("default").resource(Owner::zone("east"), 1)
+    };
+    if let Some(namespace) = namespace {
+        for label in [labels::NAMESPACE, labels::SOURCE_NAMESPACE] {
+            resource.labels.insert(label.to_owned(), namespace.to_owned());
+        }
+    }
+    resource
+}
+
+fn pod(name: &str, service: &str) -> Resource {
+    let pod = dataplane(name).label(labels::NAMESPACE, "shop").tag("kuma.io/service", service);
+    pod.inbound(80).resource(Owner::zone("east"), 1)
+}
+
+/// Adds copies of `resource` until one is rejected, and returns the reason.
+fn fill(ledger: &mut Ledger, quotas: &Quotas, principal: Principal, resource: &Resource) -> String {
+    let error = (0..1000).find_map(|_| ledger.charge(quotas, principal, None, resource).err());
+    error.expect("no limit was reached").to_string()
+}
+
+#[test]
+fn full_namespace_leaves_room_for_the_others() {
+    let mut ledger = Ledger::default();
+    for bytes in [100_000, 1000, 0] {
+        let error = fill(&mut ledger, Quotas::DEFAULT, NAMESPACE, &policy(Some("evil"), bytes));
+        assert!(error.starts_with("namespace evil would exceed its policies quota"), "{error}");
+        assert!(error.contains("--quota namespace/evil.policies=LIMIT"), "{error}");
+    }
+
+    ledger.charge(Quotas::DEFAULT, NAMESPACE, None, &policy(Some("shop"), 100_000)).unwrap();
+    ledger.charge(Quotas::DEFAULT, USER, None, &policy(None, 100_000)).unwrap();
+}
+
+#[test]
+fn full_mesh_leaves_room_for_the_others() {
+    let mut ledger = Ledger::default();
+    let error = fill(&mut ledger, Quotas::DEFAULT, USER, &policy(None, 100_000));
+    assert!(error.starts_with("mesh default would exceed its policies quota"), "{error}");
+
+    let key = Key::new(Kind::MeshTimeout, "other", "policy");
+    ledger.charge(Quotas::DEFAULT, USER, None, &Resource { key, ..policy(None, 100_000) }).unwrap();
+}
+
+#[test]
+fn tenants_together_leave_a_reserve_that_the_global_accepts() {
+    let quotas = quotas("zone.policies=512KiB");
+    let mut ledger = Ledger::default();
+    for bytes in [10_000, 0] {
+        let error = fill(&mut ledger, &quotas, NAMESPACE, &policy(Some("evil"), bytes));
+        assert!(error.starts_with("zone east would exceed its policies quota"), "{error}");
+    }
+
+    ledger.charge(&quotas, Principal::Zone, None, &policy(None, 60_000)).unwrap();
+    ledger.charge(&quotas, Principal::Zone, None, &policy(None, 60_000)).unwrap_err();
+}
+
+#[test]
+fn tenants_cannot_use_the_reserve_of_the_state_quota() {
+    let quotas = Quotas::new(80_000, Vec::new());
+    let mut ledger = Ledger::default();
+    let error = fill(&mut ledger, &quotas, USER, &policy(None, 100));
+    assert!(error.contains("--state-quota") && ledger.bytes() <= 70_000, "{error}");
+}
+
+#[test]
+fn account_above_its_limit_can_change_without_growing() {
+    let stored = policy(Some("shop"), 1 << 20);
+    let mut ledger = Ledger::default();
+    ledger.replace(None, Some(&stored));
+
+    let larger = policy(Some("shop"), (1 << 20) + 1);
+    ledger.charge(Quotas::DEFAULT, NAMESPACE, Some(&stored), &larger).unwrap_err();
+    ledger.charge(Quotas::DEFAULT, NAMESPACE, Some(&stored), &stored).unwrap();
+    ledger.charge(Quotas::DEFAULT, Principal::Proxy, None, &pod("web-1", "web")).unwrap();
+}
+
+#[test]
+fn service_counts_once_until_its_last_pod_is_gone() {
+    let quotas = quotas("namespace.services=1");
+    let pods = [pod("web-1", "web"), pod("web-2", "web")];
+    let mut ledger = Ledger::default();
+    for pod in &pods {
+        ledger.charge(&quotas, Principal::Proxy, None, pod).unwrap();
+    }
+
+    for stored in &pods {
+        ledger.charge(&quotas, Principal::Proxy, None, &pod("api-1", "api")).unwrap_err();
+        ledger.replace(Some(stored), None);
+    }
+    assert_eq!(ledger, Ledger::default());
+    ledger.charge(&quotas, Principal::Proxy, None, &pod("api-1", "api")).unwrap();
+}
+
+#[test]
+fn credential_for_one_mesh_cannot_spend_a_namespace_of_another() {
+    let quotas = quotas("namespace.services=1");
+    let mut ledger = Ledger::default();
+    ledger.charge(&quotas, Principal::Proxy, None, &pod("web-1", "web")).unwrap();
+
+    let key = Key::new(Kind::Dataplane, "other", "api-1");
+    ledger
+        .charge(&quotas, Principal::Proxy, None, &Resource { key, ..pod("api-1", "api") })
+        .unwrap();
+}
+
+#[test]
+fn one_service_cannot_add_subsets_without_limit() {
+    let quotas = quotas("service.subsets=5");
+    let mut ledger = Ledger::default();
+    let mut register = |service: &str, id: &str| {
+        let proxy = dataplane(id).tag("kuma.io/service", service).tag("id", id).inbound(80);
+        ledger.charge(&quotas, Principal::Proxy, None, &proxy.resource(Owner::zone("east"), 1))
+    };
+
+    register("web", "a").unwrap();
+    register("web", "b").unwrap();
+    let error = register("web", "c").unwrap_err().to_string();
+    assert!(error.contains("--quota service/default/web.subsets"), "{error}");
+    register("api", "c").unwrap();
+}
+
+#[test]
+fn named_setting_overrides_that_of_its_scope() {
+    let quotas = quotas("namespace/shop.policies=2MiB,namespace.policies=7,user/a.b.changes=5");
+    assert_eq!(quotas.limit(QuotaScope::Namespace, "shop", Metric::Policies), Some(2 << 20));
+    assert_eq!(quotas.limit(QuotaScope::Namespace, "bank", Metric::Policies), Some(7));
+    assert_eq!(quotas.changes_per_minute(QuotaScope::User, "a.b"), 5);
+}
+
+#[test]
+fn rejects_invalid_settings() {
+    for (setting, reason) in [
+        ("services=1", "expected SCOPE[/NAME].METRIC=LIMIT"),
+        ("team.services=1", "unknown scope"),
+        ("user.services=1", "a user has no quota \"services\"; expected one of changes"),
+        ("zone.services=0", "greater than zero"),
+        ("zone.services=1MiB", "greater than zero"),
+        ("zone.storage=99999999999999GiB", "greater than zero"),
+    ] {
+        let error = setting.parse::<QuotaSetting>().unwrap_err().to_string();
+        assert!(error.contains(reason), "{setting}: {error}");
+    }
+}

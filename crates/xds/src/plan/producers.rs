@@ -1,0 +1,172 @@
+//! The memory that producer policies take in other owners' proxies (ADR 0113).
+//!
+//! Only a proxy's plan shows what a policy expands to, because that depends on the ports and subsets of
+//! its services. The constants are estimates for Envoy, which `make bench-isolation` checks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use higuma_model::{Account, Metric, Owner, QuotaScope, quota_remedy};
+use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
+use higuma_policy::{Destination, Policy, PolicyRole, ProducerItems};
+
+use super::ClusterPlan;
+use crate::world::World;
+
+/// Envoy keeps several copies of a setting, and compiles patterns and log formats.
+const EXPANSION: u64 = 32;
+/// Each route and cluster has the settings as a message and as an object.
+const COPY_EXPANSION: u64 = 2;
+const ROUTE_BYTES: u64 = 4 << 10;
+pub(super) const CLUSTER_BYTES: u64 = 64 << 10;
+
+/// What the producer policies of one outbound cost, in bytes by account.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ProducerCosts {
+    /// The routes and clusters, which the listeners of the outbound share.
+    shared: BTreeMap<Account, u64>,
+    per_listener: BTreeMap<Account, u64>,
+}
+
+/// The part of an outbound's plan that its policies can enlarge.
+pub(super) struct OutboundSize<'a> {
+    pub(super) routes: usize,
+    pub(super) clusters: Vec<&'a ClusterPlan>,
+}
+
+impl ProducerCosts {
+    /// Charges the producer policies of the outbound's own service.
+    pub(super) fn add_outbound(
+        &mut self,
+        zone: &str,
+        producers: &[ProducerItems<'_>],
+        size: &OutboundSize<'_>,
+    ) {
+        let routes = size.routes as u64;
+        for producer in producers {
+            let bytes = producer.bytes * EXPANSION;
+            if producer.policy.name().kind == "MeshAccessLog" {
+                add(&mut self.per_listener, accounts(producer.policy, zone), bytes);
+            } else if producer.is_route {
+                add(&mut self.shared, accounts(producer.policy, zone), bytes);
+            } else {
+                let copies = producer.bytes * COPY_EXPANSION * routes;
+                add(&mut self.shared, accounts(producer.policy, zone), bytes + copies);
+            }
+        }
+
+        // The first cluster exists without any route.
+        let added = size.clusters.iter().skip(1);
+        let clusters: u64 = added.map(|plan| CLUSTER_BYTES + plan.balancer.table_bytes()).sum();
+        let routers = producers.iter().filter(|producer| producer.is_route);
+        let routers = routers.flat_map(|producer| accounts(producer.policy, zone));
+        add(&mut self.shared, BTreeSet::from_iter(routers), routes * ROUTE_BYTES + clusters);
+    }
+
+    /// Charges the producer policies of the service that a cluster leads to.
+    pub(super) fn add_cluster(
+        &mut self,
+        zone: &str,
+        producers: &[ProducerItems<'_>],
+        cluster: &ClusterPlan,
+    ) {
+        let mut balancers = BTreeSet::new();
+        for producer in producers.iter().filter(|producer| !producer.is_route) {
+            add(&mut self.shared, accounts(producer.policy, zone), producer.bytes * COPY_EXPANSION);
+            if producer.policy.name().kind == MESH_LOAD_BALANCING_STRATEGY.name {
+                balancers.extend(accounts(producer.policy, zone));
+            }
+        }
+        add(&mut self.shared, balancers, cluster.balancer.table_bytes());
+    }
+
+    fn is_empty(&self) -> bool {
+        self.shared.is_empty() && self.per_listener.is_empty()
+    }
+}
+
+fn add(totals: &mut BTreeMap<Account, u64>, to: impl IntoIterator<Item = Account>, bytes: u64) {
+    for account in to {
+        *totals.entry(account).or_default() += bytes;
+    }
+}
+
+/// Returns the accounts that pay for a policy in a proxy of `zone`: for a producer its namespace and, if
+/// it comes from another zone, that zone.
+pub(super) fn accounts(policy: &Policy, zone: &str) -> Vec<Account> {
+    let Some(namespace) = policy.namespace().filter(|_| policy.role() == PolicyRole::Producer)
+    else {
+        return Vec::new();
+    };
+    let origin = policy.name().origin.zone();
+    let owner = origin.map_or(Owner::Global, |origin| Owner::Zone(origin.clone()));
+    let account = |scope, name: Arc<str>| Account { owner: owner.clone(), scope, name };
+
+    let mut accounts = vec![account(QuotaScope::Namespace, namespace.into())];
+    if let Some(origin) = origin.filter(|origin| ***origin != *zone) {
+        accounts.push(account(QuotaScope::Zone, origin.clone()));
+    }
+    accounts
+}
+
+/// What the producer policies of each account take in one proxy so far.
+#[derive(Debug, Default)]
+pub(super) struct ProducerUsage {
+    bytes: BTreeMap<Account, u64>,
+    /// The destinations whose shared costs are included.
+    charged: BTreeSet<Destination>,
+}
+
+/// An account that cannot pay for an outbound.
+pub(super) struct OverQuota {
+    pub(super) account: Account,
+    limit: u64,
+}
+
+impl OverQuota {
+    pub(super) fn message(&self, service: &str) -> String {
+        let Self { account, limit } = self;
+        format!(
+            "not applied to traffic to {service:?}, because the producer policies of {account} \
+             would take more than {limit} bytes in one proxy: simplify them, or else {}",
+            quota_remedy(account.scope, &account.name, Metric::ProxyMemory)
+        )
+    }
+}
+
+impl ProducerUsage {
+    /// Adds the costs of one listener for `destination`.
+    ///
+    /// # Errors
+    /// Fails, and adds nothing, if an account would exceed its quota.
+    pub(super) fn charge(
+        &mut self,
+        world: &World,
+        destination: &Destination,
+        costs: &ProducerCosts,
+    ) -> Result<(), OverQuota> {
+        if costs.is_empty() {
+            return Ok(());
+        }
+
+        let mut added = costs.per_listener.clone();
+        if !self.charged.contains(destination) {
+            for (account, bytes) in &costs.shared {
+                add(&mut added, [account.clone()], *bytes);
+            }
+        }
+        for (account, bytes) in &added {
+            let limit = world.quotas().limit(account.scope, &account.name, Metric::ProxyMemory);
+            let limit = limit.unwrap_or(u64::MAX);
+            if self.bytes.get(account).unwrap_or(&0) + bytes > limit {
+                return Err(OverQuota { account: account.clone(), limit });
+            }
+        }
+
+        for (account, bytes) in added {
+            add(&mut self.bytes, [account], bytes);
+        }
+        self.charged.insert(destination.clone());
+        Ok(())
+    }
+}

@@ -1,0 +1,302 @@
+//! What roles, zones and policies cannot do to others.
+
+use higuma_e2e::*;
+
+use crate::support::*;
+
+const ROLES: &str = "
+bindings:
+- {users: [ann], meshes: [default], types: ['*'], access: write}
+- {users: [ann], meshes: [default], types: [Secret], access: write}
+";
+
+const DENY_ALL: &str = "
+type: MeshTrafficPermission
+name: deny-all
+spec: {from: [{targetRef: {kind: Mesh}, default: {action: Deny}}]}
+";
+
+const PATCH: &str = "
+type: MeshProxyPatch
+name: buffers
+spec:
+  default:
+    appendModifications: [{cluster: {operation: Patch, value: 'perConnectionBufferLimitBytes: 65001'}}]
+";
+
+const WAIT: &str = "--yes --wait --timeout 100s";
+
+/// Returns a standalone zone in which `web` calls `api` and `partner`.
+fn one_zone() -> Topology {
+    let web = Workload::new("web").upstream("api").upstream("partner");
+    let topology = Topology::new().zone("east", 1).manifests(&[MTLS_MESH, ALLOW_ALL]);
+    topology.workload("east", web).workload("east", Workload::new("api"))
+}
+
+fn partner(address: &str, protocol: &str) -> String {
+    let tags = json!({"kuma.io/service": "partner", "kuma.io/protocol": protocol});
+    let networking = json!({"address": address});
+    json!({"type": "ExternalService", "name": "partner", "tags": tags, "networking": networking})
+        .to_string()
+}
+
+fn file_log(path: &str) -> String {
+    let backend = json!({"type": "File", "file": {"path": path}});
+    let to = json!({"targetRef": {"kind": "Mesh"}, "default": {"backends": [backend]}});
+    json!({"type": "MeshAccessLog", "name": "calls", "spec": {"to": [to]}}).to_string()
+}
+
+/// Returns a policy of about 3 kB.
+fn large_policy(name: &str) -> String {
+    let to = (0..30).map(|number| {
+        let target = json!({"kind": "MeshService", "name": format!("service-{number}")});
+        json!({"targetRef": target, "default": {"connectionTimeout": "1s"}})
+    });
+    json!({"type": "MeshTimeout", "name": name, "spec": {"to": Value::from_iter(to)}}).to_string()
+}
+
+async fn wait_status(lab: &Lab, service: &str, status: u16) -> Result<()> {
+    let outbound = lab.upstream("web", service)?;
+    wait_eq(service, status, async || Ok(outbound.get("/").await?.status)).await
+}
+
+/// Waits until the output of `higuma check` has `text`, whatever its exit code.
+async fn wait_finding(lab: &Lab, text: &str) -> Result<()> {
+    eventually(&format!("`check` reports {text:?}"), || async {
+        let output = lab.cli("check").run().await?;
+        ensure!(output.stdout.contains(text), "{output}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn role_is_limited_by_capabilities_and_quotas() -> Result<()> {
+    let lab = Lab::loopback(one_zone()).await?;
+    lab.write("roles.yaml", ROLES)?;
+    let flags = Settings::new().flag("--roles", "roles.yaml").flag("--quota", "mesh.policies=6KiB");
+    lab.configure("remote", flags)?;
+    lab.restart("remote").await?;
+    let token = lab.cli("generate user-token --valid-for 1h --name ann").ok().await?;
+    lab.write("ann", token.stdout.trim())?;
+    let apply_as_ann = |manifest: &str| apply(&lab, manifest, "--yes --token-file ann");
+
+    for (manifest, capability) in [
+        (partner("127.0.0.1:5681", "tcp"), "local-addresses"),
+        (partner("169.254.169.254:80", "http"), "local-addresses"),
+        (file_log("/etc/profile"), "files"),
+        (PATCH.to_owned(), "code"),
+    ] {
+        apply_as_ann(&manifest).fails(1, &format!("needs the capability {capability}")).await?;
+    }
+    apply_as_ann(&partner("192.0.2.1:80", "http")).ok().await?;
+
+    let secret = "{type: Secret, name: password, data: YQ==}";
+    lab.apply(secret).await?;
+    assert_omits(&apply_as_ann(secret).ok().await?.stdout, "unchanged");
+
+    apply_as_ann(&large_policy("first")).ok().await?;
+    apply_as_ann(&large_policy("second")).fails(1, "--quota mesh/default.policies=LIMIT").await?;
+    lab.cli("inspect quotas default --token-file ann").prints("6.00 KiB").await?;
+
+    // An administrator has no such limit.
+    lab.apply(&large_policy("second")).await?;
+    wait_finding(&lab, "of its policies quota").await?;
+    lab.apply(DENY_ALL).await?;
+    wait_status(&lab, "api", 403).await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn host_refuses_files_code_and_names_of_local_addresses() -> Result<()> {
+    let topology = one_zone().configure("web-dp", Settings::new().flag("--capabilities", "none"));
+    let lab = Lab::loopback(topology).await?;
+    let log = lab.dir().join("calls.log");
+
+    apply(&lab, PATCH, WAIT).fails(5, "skips MeshProxyPatch buffers in mesh default").await?;
+    for (node, is_patched) in [("web", false), ("api", true)] {
+        let dump = lab.envoy_admin(node)?.get("/config_dump").await?.body;
+        assert_eq!(dump.contains("65001"), is_patched, "{node}");
+    }
+
+    let policy = file_log(&log.to_string_lossy());
+    apply(&lab, &policy, WAIT).fails(5, "add files to the proxy's --capabilities").await?;
+    wait_status(&lab, "api", 200).await?;
+    ensure!(!log.exists(), "the proxy has opened the file");
+    wait_finding(&lab, "MeshAccessLog calls in mesh default").await?;
+
+    let backends = json!([{"name": "file", "type": "file", "conf": {"path": log}}]);
+    lab.cli("delete meshaccesslog calls --yes").ok().await?;
+    lab.apply(&format!("{MTLS_MESH}logging: {{defaultBackend: file, backends: {backends}}}"))
+        .await?;
+    let traffic_log = ALLOW_ALL.replace("TrafficPermission", "TrafficLog");
+    apply(&lab, &traffic_log, WAIT).fails(5, "skips TrafficLog allow-all").await?;
+
+    // Resolvers read this name as the address of the application, which is on loopback.
+    let application = lab.local("api", port::APP)?.address;
+    let name = u32::from(lab.address("api")?);
+    lab.apply(&partner(&format!("{name}:{}", application.port()), "http")).await?;
+    lab.wait_for_log("web-dp", &format!("resolves to the local address {}", application.ip()))
+        .await?;
+    wait_status(&lab, "partner", 503).await?;
+
+    // An administrator can name it openly, in a zone that runs on one host.
+    lab.apply(&partner(&application.to_string(), "http")).await?;
+    wait_status(&lab, "partner", 200).await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn zone_over_its_quota_delays_no_denial() -> Result<()> {
+    let quota = Settings::new().flag("--quota", "zone/north.policies=5KiB");
+    let lab =
+        Lab::loopback(one_zone().globals(1).zone("north", 1).configure("global", quota)).await?;
+    for name in ["first", "second"] {
+        lab.cli_at("north", "apply --yes -f -").stdin(&large_policy(name)).ok().await?;
+    }
+
+    wait_finding(&lab, "MeshTimeout second in mesh default (owner: zone north)").await?;
+    let output = lab.apply(DENY_ALL).await?;
+    output.assert_stderr("--quota zone/north.policies=LIMIT");
+    wait_status(&lab, "api", 403).await?;
+
+    // The zone offers the rejected policy again.
+    lab.cli_at("north", "delete meshtimeout first --yes").ok().await?;
+    wait_output(&lab, "get meshtimeouts", "second").await?;
+    wait_finding(&lab, "no zone skips a resource").await?;
+
+    lab.configure("north", Settings::new().switch("--safe-mode"))?;
+    lab.restart("north").await?;
+    wait_finding(&lab, "zone north is not in sync: the zone runs in safe mode").await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn mesh_cannot_exhaust_the_egress() -> Result<()> {
+    let lab = Lab::loopback(one_zone().egress("east")).await?;
+    let endpoints =
+        Value::from_iter((1..=3).map(
+            |priority| json!({"address": "192.0.2.1", "port": priority, "priority": priority}),
+        ));
+    let spec = json!({"match": {"port": 80}, "endpoints": endpoints});
+    lab.apply(&json!({"type": "MeshExternalService", "name": "large", "spec": spec}).to_string())
+        .await?;
+
+    let ring = "
+type: MeshLoadBalancingStrategy
+name: ring
+spec:
+  to: [{targetRef: {kind: MeshExternalService, name: large}, default: {loadBalancer: {type: RingHash, ringHash: {minRingSize: 8000000}}}}]
+";
+    lab.apply(ring).await?.assert_stderr("--quota mesh/default.proxy-memory=LIMIT");
+    let clusters = lab.envoy_admin("egress-east")?.get("/config_dump").await?.body;
+    assert_omits(&clusters, "8000000");
+    lab.finish()
+}
+
+/// Returns an external service of mesh `other` whose client certificate only Envoy finds unusable.
+fn unusable_service() -> Result<String> {
+    let key = rcgen::KeyPair::generate()?;
+    let mut parameters = rcgen::CertificateParams::new(["client".to_owned()])?;
+    parameters.key_usages = vec![rcgen::KeyUsagePurpose::KeyAgreement];
+    let certificate = parameters.self_signed(&key)?;
+
+    let verification = json!({
+        "mode": "SkipAll",
+        "clientCert": {"inlineString": certificate.pem()},
+        "clientKey": {"inlineString": key.serialize_pem()},
+    });
+    let spec = json!({
+        "match": {"port": 80, "protocol": "tcp"},
+        "endpoints": [{"address": "192.0.2.1", "port": 443}],
+        "tls": {"enabled": true, "verification": verification},
+    });
+    let service =
+        json!({"type": "MeshExternalService", "mesh": "other", "name": "unusable", "spec": spec});
+    Ok(service.to_string())
+}
+
+#[tokio::test]
+async fn broken_mesh_holds_up_no_other() -> Result<()> {
+    let with_egress = format!("{MTLS_MESH}routing: {{zoneEgress: true}}");
+    let topology = one_zone()
+        .globals(1)
+        .egress("east")
+        .manifests(&[&with_egress, &with_egress.replace("default", "other"), ALLOW_ALL])
+        .workload("east", Workload::new("stuck").mesh("other"));
+    let lab = Lab::loopback(topology).await?;
+    lab.apply(&partner(&lab.local("api", port::APP)?.address.to_string(), "tcp")).await?;
+    wait_status(&lab, "partner", 200).await?;
+
+    apply(&lab, &unusable_service()?, WAIT).fails(5, "the egress rejects it").await?;
+
+    // A proxy that confirms nothing delays only the waits for its own mesh.
+    lab.pause("stuck-dp")?;
+    let permission = json!({"type": "MeshTrafficPermission", "mesh": "other", "name": "all", "spec": {
+        "from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}],
+    }});
+    let output = apply(&lab, &permission.to_string(), "--yes --wait --timeout 1s").run().await?;
+    output.assert_stderr("not confirmed everywhere");
+
+    lab.apply(&allow("allow-all", "nobody")).await?.assert_stderr("proxies of other meshes");
+    lab.upstream("web", "partner")?.get("/").await.unwrap_err();
+    lab.resume("stuck-dp")?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn safe_mode_deletes_a_resource_without_evaluating_it() -> Result<()> {
+    let lab = Lab::loopback(one_zone()).await?;
+    lab.apply(PATCH).await?;
+    wait_status(&lab, "api", 200).await?;
+    let load = Load::start(&lab, &[("web", "api")])?;
+
+    lab.configure("remote", Settings::new().switch("--safe-mode"))?;
+    lab.restart("remote").await?;
+    wait_finding(&lab, "runs in safe mode").await?;
+    lab.endpoint("web", "remote-east", port::ADS)?.connect().await.unwrap_err();
+    lab.cli("delete meshproxypatch buffers --yes").ok().await?;
+
+    lab.configure("remote", Settings::new().without("--safe-mode"))?;
+    lab.restart("remote").await?;
+    wait_eq("the presence of the patch", false, async || {
+        Ok(lab.envoy_admin("web")?.get("/config_dump").await?.body.contains("65001"))
+    })
+    .await?;
+    load.finish().await?;
+    lab.finish()
+}
+
+/// Opens a connection to a TCP service whose application speaks HTTP, and fails unless `change` closes it.
+async fn assert_closes(
+    lab: &Lab,
+    service: &str,
+    change: impl Future<Output = Result<Output>>,
+) -> Result<()> {
+    wait_status(lab, service, 200).await?;
+    let connection = tokio::sync::Mutex::new(lab.upstream("web", service)?.http().await?);
+    connection.lock().await.get("/").await?.ok()?;
+
+    change.await?;
+    wait_eq(&format!("the connection to {service}"), "closed", async || {
+        Ok(if connection.lock().await.get("/").await.is_ok() { "open" } else { "closed" })
+    })
+    .await
+}
+
+#[tokio::test]
+async fn revocation_closes_open_connections() -> Result<()> {
+    let web = Workload::new("web").upstream("db").upstream("partner");
+    let db = Workload::new("db").tag("kuma.io/protocol", "tcp");
+    let topology = Topology::new().zone("east", 1).manifests(&[MTLS_MESH, ALLOW_ALL]);
+    let lab = Lab::loopback(topology.workload("east", web).workload("east", db)).await?;
+    lab.apply(&partner(&lab.local("web", port::APP)?.address.to_string(), "tcp")).await?;
+
+    // A proxy with a revoked token would never learn of a later denial.
+    assert_closes(&lab, "db", lab.cli("token revoke --file proxies/db.token").ok()).await?;
+
+    // No proxy is at the other end of a connection to an external service.
+    let permission = allow("allow-all", "nobody");
+    assert_closes(&lab, "partner", apply(&lab, &permission, "--yes").ok()).await?;
+    lab.finish()
+}
