@@ -54,6 +54,7 @@ struct SyncService {
     stop: CancellationToken,
     next_stream_id: Arc<AtomicU64>,
     log_limiter: LogRateLimiter,
+    writers: Arc<up::Writers>,
 }
 
 /// Returns the KDS routes. Canceling `stop` closes all streams with a status that makes zones fail
@@ -71,7 +72,14 @@ pub fn server(
         .send_compressed(CompressionEncoding::Gzip)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let queries = crate::query::server(snapshots.clone(), zones.clone(), stop.clone());
-    let global = SyncService { snapshots, zones, stop, next_stream_id, log_limiter };
+    let global = SyncService {
+        snapshots,
+        zones,
+        stop,
+        next_stream_id,
+        log_limiter,
+        writers: Arc::default(),
+    };
     let sync = KdsSyncServiceServer::new(global)
         .accept_compressed(CompressionEncoding::Gzip)
         .send_compressed(CompressionEncoding::Gzip)

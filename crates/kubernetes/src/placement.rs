@@ -77,10 +77,7 @@ pub struct Placement {
 
 impl Placement {
     pub(crate) fn new(role: Role, namespace: String, global: &[String]) -> Self {
-        let global_namespace = global.iter().find_map(|address| {
-            let labels: Vec<_> = address.split(['.', ':']).collect();
-            labels.windows(2).find(|pair| pair[1] == "svc").map(|pair| pair[0].to_owned())
-        });
+        let global_namespace = global.iter().find_map(|address| local_namespace(address));
         Self {
             role,
             namespace,
@@ -141,8 +138,28 @@ impl Placement {
     }
 }
 
+/// Returns the namespace in the address of a Service of this cluster: `NAME.NAMESPACE.svc:PORT`, or the
+/// same with the default cluster domain. Any other domain may be another cluster's, and a tenant could
+/// then create that namespace here.
+fn local_namespace(address: &str) -> Option<String> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_end_matches('.');
+    let service = host.strip_suffix(".cluster.local").unwrap_or(host).strip_suffix(".svc")?;
+    let (_, namespace) = service.rsplit_once('.')?;
+    Some(namespace.to_owned())
+}
+
 fn convert(kind: Kind, object: &Value, is_system: bool) -> Result<Document, String> {
-    let (mut object, namespace) = (object.clone(), text(&object["metadata"]["namespace"]));
+    // The conversion moves a legacy spec to the top, where these fields would replace what Kubernetes has
+    // authorized.
+    for field in ["type", "name", "labels"] {
+        let is_in_spec = !kind.info().has_envelope() && object["spec"].get(field).is_some();
+        if kind != Kind::Secret && (is_in_spec || object.get(field).is_some()) {
+            return Err(format!("{field} is not a field of a {kind}: use kind or metadata"));
+        }
+    }
+
+    let namespace = text(&object["metadata"]["namespace"]);
+    let mut object = object.clone();
     // The items of a list do not name their type.
     object["kind"] = kind.name().into();
     object["apiVersion"] =

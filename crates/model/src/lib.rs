@@ -60,7 +60,7 @@ pub use document::{
 pub use external::{SECRET_INPUTS, holds_ca_key, secret_updates};
 pub use fair::fair_order;
 use higuma_policy::violation;
-pub use higuma_policy::{Capabilities, Capability, SYSTEM_NAMESPACES, capability, duration};
+pub use higuma_policy::{Capabilities, Capability, SYSTEM_NAMESPACES, capability, duration, yaml};
 pub use json::UniqueKeys;
 pub use key::Key;
 pub use kind::{Author, KUMA_KINDS, Kind, KindInfo, Scope, SyncScope, UnknownKind, WireFormat};

@@ -32,6 +32,7 @@ pub mod services;
 pub mod tags;
 mod target;
 pub mod violation;
+pub mod yaml;
 
 pub use capability::{Capabilities, Capability};
 pub use destination::{ANY_SERVICE, Destination, Protocol};

@@ -119,9 +119,9 @@ impl Policy {
             false => PolicyRole::from_policy(meta.labels, canonical).unwrap_or_else(narrowest),
         };
         let requirements = requirements(kind.schema(), canonical);
-        let scope_violation = role.check_scope(canonical, &requirements).err();
-        if let Some(violation) = scope_violation.filter(|_| problem.is_none()) {
-            return Err(violation);
+        let fails_closed = problem.is_some() && kind.fail_closed.is_some();
+        if !fails_closed {
+            role.check_scope(canonical, &requirements)?;
         }
 
         let Items { to, inbound, whole } = Items::parse(kind, canonical);
@@ -144,7 +144,7 @@ impl Policy {
             created: meta.created,
             references,
             capabilities: requirements.iter().map(|required| required.capability).collect(),
-            fails_closed: problem.is_some() && kind.fail_closed.is_some(),
+            fails_closed,
             problem,
             spec: spec.clone(),
         })

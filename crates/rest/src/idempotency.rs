@@ -63,9 +63,10 @@ impl IdempotencyKey {
 
         // Otherwise a user could take the key of another user's request, or read its response.
         let caller = Caller::from_request(parts);
-        let key = match caller.is_admin() {
-            true => digest(&[bare.as_bytes()]),
-            false => digest(&[bare.as_bytes(), caller.name.as_bytes()]),
+        let key = if caller.is_admin() {
+            digest(&[bare.as_bytes()])
+        } else {
+            digest(&[bare.as_bytes(), caller.name.as_bytes()])
         };
         Ok(Some(Self { key, request }))
     }

@@ -1,16 +1,14 @@
 //! The rate of a user's changes, and `GET /_quotas`.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use higuma_api::quota::{QuotaUsage, QuotaUsages};
 use higuma_model::{
     Account, Metric, Principal, QuotaScope, Role, Snapshot, change_cost, quota_remedy,
 };
-use higuma_serve::Throttle;
+use higuma_serve::{Throttle, Turns};
 use http::StatusCode;
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::Api;
 use crate::caller::Caller;
@@ -24,24 +22,15 @@ use crate::routes::Call;
 const MAX_DELAY: Duration = Duration::from_secs(3);
 
 /// The users without administrator rights that are writing through this node.
-#[derive(Default)]
 pub(crate) struct Writers {
     throttle: Throttle,
     /// A user writes one change at a time, so that each is charged after the previous one.
-    turns: Mutex<HashMap<Arc<str>, Weak<tokio::sync::Mutex<()>>>>,
+    turns: Turns,
 }
 
-impl Writers {
-    fn turn(&self, user: &Arc<str>) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(turn) = turns.get(user).and_then(Weak::upgrade) {
-            return turn;
-        }
-
-        turns.retain(|_, turn| turn.strong_count() > 0);
-        let turn = Arc::default();
-        turns.insert(user.clone(), Arc::downgrade(&turn));
-        turn
+impl Default for Writers {
+    fn default() -> Self {
+        Self { throttle: Throttle::default(), turns: Turns::new(1) }
     }
 }
 
@@ -55,16 +44,16 @@ impl Api {
         &self,
         caller: &Caller,
         bytes: usize,
-    ) -> Result<Option<OwnedMutexGuard<()>>, ApiError> {
+    ) -> Result<Option<OwnedSemaphorePermit>, ApiError> {
         if caller.is_admin() {
             return Ok(None);
         }
 
-        let Writers { throttle, .. } = &self.slots.writers;
+        let Writers { throttle, turns } = &self.slots.writers;
         let user = &caller.name;
         let limit = self.quotas.changes_per_minute(QuotaScope::User, user);
         let wait = async {
-            let turn = self.slots.writers.turn(user).lock_owned().await;
+            let turn = turns.acquire(user).await;
             tokio::time::sleep(throttle.delay(user)).await;
             turn
         };

@@ -25,6 +25,7 @@ mod slots;
 pub mod tasks;
 mod throttle;
 pub mod transport;
+mod turns;
 
 pub use axum;
 
@@ -40,3 +41,4 @@ pub use slots::{RequestGuard, Slot};
 pub use tasks::Tasks;
 pub use throttle::Throttle;
 pub use transport::{ClientAuth, Transport, TransportPaths, install_crypto_provider};
+pub use turns::Turns;

@@ -102,6 +102,10 @@ impl VerifiedCredential {
         now: Timestamp,
     ) -> Result<(), TokenError> {
         let trust = trust.into();
+        // This comes first, because a revoked proxy stops serving and an expired one does not.
+        if self.kind.revoked(trust.snapshot).any(|id| id == self.jti) {
+            return Err(TokenError::Revoked);
+        }
         if unix_seconds(now) >= self.exp {
             return Err(TokenError::Expired(format_time(self.exp)));
         }
@@ -109,9 +113,6 @@ impl VerifiedCredential {
             && trust.public_key(&self.kind, kid).is_none()
         {
             return Err(TokenError::UnknownKey(kid.clone()));
-        }
-        if self.kind.revoked(trust.snapshot).any(|id| id == self.jti) {
-            return Err(TokenError::Revoked);
         }
         Ok(())
     }

@@ -52,6 +52,7 @@ impl ReceivedReport {
             (report.received, self.reached) = (receipt.version, receipt.version);
         }
         (report.updates, report.updated_ms) = receipt.updates;
+        report.skipped.extend(receipt.skipped);
         report.rejected = receipt.rejected.unwrap_or_default();
         if !report.rejected.is_empty() {
             // Older nodes and clients know only these fields.
@@ -193,8 +194,7 @@ mod tests {
         let report = Box::new(ZoneReport { received: 9, version: 9, ..ZoneReport::default() });
         let reported = ReceivedReport { report, received_at: Instant::now(), reached: 12 };
         for (version, expected) in [(7, 7), (9, 12)] {
-            let limited =
-                reported.clone().limited_to(Receipt { version, rejected: None, updates: (0, 0) });
+            let limited = reported.clone().limited_to(Receipt { version, ..Receipt::default() });
             assert_eq!((limited.reached, limited.effective_version(9)), (expected, expected));
         }
     }

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_kds::batch::Verdict;
-use higuma_kds::inbox::{CompareTrigger, Flow, StreamEvent, Verified, ZoneEvent};
+use higuma_kds::inbox::{
+    CompareTrigger, Flow, MAX_SKIPPED, Skipped, StreamEvent, Verified, ZoneEvent,
+};
 use higuma_kds::{ComparisonResult, StreamState};
-use higuma_model::{Snapshot, Timestamp};
+use higuma_model::{Key, Owner, Snapshot, Timestamp};
 use higuma_store::NodeId;
 use tokio::sync::watch;
 
@@ -39,6 +41,24 @@ pub(super) struct Receipt {
     pub(super) updates: (u64, i64),
     /// A summary of the rejected resources.
     pub(super) rejected: Option<String>,
+    /// The resources of other zones that were not delivered.
+    pub(super) skipped: Vec<Skipped>,
+}
+
+/// Describes a rejected resource, if it belongs to a zone.
+fn to_skipped(verdict: &Verdict, snapshot: &Snapshot) -> Option<Skipped> {
+    let key = Key::new(verdict.r#type.parse().ok()?, &verdict.mesh, &verdict.name);
+    let resource = snapshot.get(&key)?;
+    let Owner::Zone(zone) = &resource.owner else { return None };
+
+    Some(Skipped {
+        r#type: verdict.r#type.clone(),
+        mesh: verdict.mesh.clone(),
+        name: resource.name_at_owner().to_owned(),
+        zone: zone.to_string(),
+        reason: format!("not delivered: {}", verdict.reason),
+        ..Skipped::default()
+    })
 }
 
 /// Names the first rejected resource and counts the others.
@@ -134,7 +154,10 @@ impl Streams {
             }
             StreamEvent::Rejected(verdicts) => {
                 self.update_silently(&zone, stream, |stream| {
-                    stream.receipt.rejected = describe(&verdicts, snapshot)
+                    stream.receipt.rejected = describe(&verdicts, snapshot);
+                    let skipped =
+                        verdicts.iter().filter_map(|verdict| to_skipped(verdict, snapshot));
+                    stream.receipt.skipped = skipped.take(MAX_SKIPPED).collect();
                 });
                 return false;
             }

@@ -47,9 +47,12 @@ impl Delivery {
         delivery.report.skipped = skipped::select(all);
 
         let received = delivery.report.received;
-        let members = zone.store.members().into_keys().map(|id| match id == zone.store.node() {
-            true => Replica { id, silent: false, received, in_sync: true },
-            false => replica(id, &view, &peers),
+        let members = zone.store.members().into_keys().map(|id| {
+            if id == zone.store.node() {
+                Replica { id, silent: false, received, in_sync: true }
+            } else {
+                replica(id, &view, &peers)
+            }
         });
         delivery.report.replicas = members.collect();
         delivery
@@ -66,9 +69,10 @@ impl Delivery {
             .filter(|status| status.report.as_ref().is_some_and(|report| report.proxies > 0));
         let mut connected = proxies.mesh_versions(|versions| versions.local);
         for status in serving {
-            match status.mesh_versions.is_empty() {
-                true => connected.lower(MeshVersions::ALL, status.min_applied),
-                false => connected.merge(&MeshVersions(status.mesh_versions.clone())),
+            if status.mesh_versions.is_empty() {
+                connected.lower(MeshVersions::ALL, status.min_applied)
+            } else {
+                connected.merge(&MeshVersions(status.mesh_versions.clone()))
             }
         }
 

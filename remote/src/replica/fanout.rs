@@ -33,6 +33,11 @@ impl Work {
         !self.plan && self.endpoints.is_empty() && self.outbounds.is_empty()
     }
 
+    /// Returns whether [`updates`](Self::updates) evaluates policies.
+    pub(crate) fn evaluates_policies(&self) -> bool {
+        !self.plan && !self.outbounds.is_empty()
+    }
+
     /// Returns the resources that change, or `None` if the whole configuration must be regenerated.
     pub(crate) fn updates(
         &self,

@@ -14,6 +14,7 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 };
 use higuma_kds::inbox::Skipped;
 use higuma_model::{Key, Kind, Rejection};
+use higuma_tokens::TokenError;
 use higuma_xds::{Dependencies, PlanState, Proxy, Session, Versions, unwritable_log};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
@@ -191,7 +192,7 @@ impl ProxyStream {
                     if work.plan && let Err(status) = self.reauthenticate() {
                         return Some(Err(status));
                     }
-                    self.handle_work(&work);
+                    self.handle_work(&work).await;
                     // Constant changes must not starve the connection, which runs in this task.
                     if self.out.is_empty() {
                         tokio::task::yield_now().await;
@@ -199,7 +200,10 @@ impl ProxyStream {
                 }
                 query = self.agent.next_query() => return Some(Ok(query)),
                 _ = self.credential_timer.tick() => {
-                    if let Err(status) = self.reauthenticate().and_then(|()| self.renew()) {
+                    if let Err(status) = self.reauthenticate() {
+                        return Some(Err(status));
+                    }
+                    if let Err(status) = self.renew().await {
                         return Some(Err(status));
                     }
                 }
@@ -221,9 +225,16 @@ impl ProxyStream {
         };
         let Err(error) = credential.check(self.zone.trust(&snapshot), now()) else { return Ok(()) };
         tracing::warn!(proxy = %self.proxy.key, %error, "proxy token is no longer valid");
+
+        // This stream was verified with the key, so it has been deleted and not merely lost.
+        let is_key_deleted = matches!(error, TokenError::UnknownKey(_));
         let error = AuthnError::from(error);
         if self.zone.auth == DataplaneAuth::Required {
-            return Err(Status::unauthenticated(error.with_hint(&self.proxy.key)));
+            let mut reason = error.with_hint(&self.proxy.key);
+            if is_key_deleted {
+                reason = format!("{}: {reason}", TokenError::Revoked);
+            }
+            return Err(Status::unauthenticated(reason));
         }
         self.authn_error = Some(error);
         // The next plan reports the fault.
@@ -262,21 +273,34 @@ impl ProxyStream {
     }
 
     /// Processes pending changes.
-    fn handle_work(&mut self, work: &Work) {
+    async fn handle_work(&mut self, work: &Work) {
         self.unacked_since = self.unacked_since.or(work.since);
         let is_active =
             self.registration == Registration::Registered && self.connection.is_current();
         if !is_active {
-            return self.generate();
+            return self.in_turn(Self::generate).await;
         }
         let view = self.zone.views.borrow().clone();
-        match work.updates(&view.world, &self.proxy, &mut self.plan) {
+        let update = |stream: &mut Self| work.updates(&view.world, &stream.proxy, &mut stream.plan);
+        let updates =
+            if work.evaluates_policies() { self.in_turn(update).await } else { update(self) };
+        match updates {
             Some(updates) => {
                 self.out.extend(self.session.on_update(updates, work.until));
                 self.record_acks();
             }
-            None => self.generate(),
+            None => self.in_turn(Self::generate).await,
         }
+    }
+
+    /// Evaluates policies in a turn of the proxy's owner: the namespace of a pod, or else its mesh.
+    async fn in_turn<T>(&mut self, evaluate: impl FnOnce(&mut Self) -> T) -> T {
+        let owner = match self.verified.principal().pod() {
+            Some(pod) => format!("namespace/{}", pod.namespace),
+            None => format!("mesh/{}", self.proxy.key.mesh()),
+        };
+        let zone = self.zone.clone();
+        zone.limits.planners.run(&owner, || evaluate(self)).await
     }
 
     /// Generates the proxy's configuration. A proxy that is leaving or was deleted keeps its last

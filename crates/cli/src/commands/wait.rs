@@ -101,9 +101,10 @@ impl WaitFlags {
     ) -> Result<(), Failure> {
         let (Some(target), Some(version)) = (self.wait, version) else { return Ok(()) };
         // Writing a Zone also stores revocation lists, at later versions.
-        let version = match changed.iter().any(|key| key.kind() == Kind::Zone) {
-            true => version_to_confirm(&session.client).await?,
-            false => version,
+        let version = if changed.iter().any(|key| key.kind() == Kind::Zone) {
+            version_to_confirm(&session.client).await?
+        } else {
+            version
         };
 
         let receivers = Receivers { scope: Scope::of(changed), ..Receivers::all(target) };

@@ -1,9 +1,12 @@
 //! Server side of the ZoneToGlobalSync stream, which drives a `Receiver`.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt};
 use higuma_model::Kind;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tonic::{Status, Streaming};
 
 use super::{StreamGuard, SyncService, inbox_status, shutting_down};
@@ -12,6 +15,36 @@ use crate::hello::Hello;
 use crate::messages::{Request, Response};
 use crate::wire::Direction;
 use crate::{Action, ReceiveError, Receiver};
+
+/// How long the write of a stream that has closed is given to take effect.
+const INTERRUPTED_WRITE_DELAY: Duration = Duration::from_secs(1);
+
+/// Lets the streams of a zone take turns, so that each batch is charged after the previous one.
+#[derive(Default)]
+pub(super) struct Writers(std::sync::Mutex<HashMap<Arc<str>, Arc<Mutex<LastWrite>>>>);
+
+#[derive(Default, PartialEq, Eq)]
+enum LastWrite {
+    #[default]
+    Finished,
+    Started,
+}
+
+impl Writers {
+    async fn turn(&self, zone: &Arc<str>) -> OwnedMutexGuard<LastWrite> {
+        let writer = {
+            let mut writers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            writers.entry(zone.clone()).or_default().clone()
+        };
+
+        let mut last_write = writer.lock_owned().await;
+        if *last_write == LastWrite::Started {
+            tokio::time::sleep(INTERRUPTED_WRITE_DELAY).await;
+            *last_write = LastWrite::Finished;
+        }
+        last_write
+    }
+}
 
 struct ToGlobalStream {
     global: SyncService,
@@ -102,13 +135,19 @@ impl ToGlobalStream {
             response = self.responses.message() => response?,
         };
         let Some(response) = response else { return Ok(false) };
+
+        let mut last_write = self.global.writers.turn(&self.guard.hello.zone).await;
         let local = self.global.snapshots.borrow().clone();
         self.receiver.set_admission_context(self.global.zones.admission_context());
         for action in self.receiver.receive(response, &local)? {
             match action {
                 Action::Reply(request) => self.out.push_back(*request),
                 Action::Apply(batch) => {
-                    write(&self.global, batch).await?;
+                    *last_write = LastWrite::Started;
+                    let result = write(&self.global, batch).await;
+                    *last_write = LastWrite::Finished;
+
+                    result?;
                     self.out.extend(self.receiver.applied());
                 }
                 Action::Fenced(fence) => {
@@ -128,5 +167,28 @@ async fn write(global: &SyncService, batch: Batch) -> Result<(), Status> {
 impl From<ReceiveError> for Status {
     fn from(error: ReceiveError) -> Self {
         Self::invalid_argument(error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn zone_writes_one_batch_at_a_time_even_if_it_closes_its_streams() {
+        let writers = Writers::default();
+        let try_turn = |zone: &str| writers.turn(&zone.into()).now_or_never();
+
+        let mut first = try_turn("north").unwrap();
+        assert!(try_turn("north").is_none());
+        assert!(try_turn("east").is_some());
+
+        *first = LastWrite::Started;
+        drop(first);
+        assert!(try_turn("north").is_none());
+        drop(writers.turn(&"north".into()).await);
+        assert!(try_turn("north").is_some());
     }
 }

@@ -149,3 +149,23 @@ fn chart_rejects_unknown_and_invalid_values() {
         assert!(actual.contains(error), "{actual}");
     }
 }
+
+#[test]
+fn namespace_of_a_global_in_another_cluster_is_not_privileged() {
+    let zone = placement(Role::Zone("east".into()), "higuma.shop.svc.clusterset.local:5685");
+    let mut policy = timeout("shop");
+    policy["metadata"]["labels"] = json!({"kuma.io/origin": "zone"});
+
+    let document = zone.resource(Kind::MeshTimeout, &policy).unwrap().unwrap();
+    assert_eq!(document.tenant_namespace().as_deref(), Some("shop"));
+}
+
+#[test]
+fn object_cannot_define_another_kind_or_name() {
+    let zone = placement(Role::Standalone("east".into()), "");
+    for spec in [json!({"type": "MeshProxyPatch", "spec": {}}), json!({"name": "other"})] {
+        let object = json!({"metadata": {"name": "route"}, "spec": spec});
+        let error = zone.resource(Kind::TrafficRoute, &object).unwrap().unwrap_err();
+        assert!(error.contains("is not a field of a TrafficRoute"), "{error}");
+    }
+}

@@ -1,7 +1,7 @@
 //! The one place that decides whether the author of a document may use what it names (ADR 0112).
 
 use higuma_policy::capability::Requirement;
-use higuma_policy::identity::MeshTrust;
+use higuma_policy::identity::{ANY_ZONE, MeshTrust};
 use higuma_policy::kinds::hash_tables;
 use higuma_policy::{Capabilities, Capability, PolicyRole};
 
@@ -123,7 +123,9 @@ impl Admission<'_> {
             _ => {}
         }
 
-        if matches!(self.principal, Principal::User(_)) && resource.is_generated() {
+        if matches!(self.principal, Principal::User(_) | Principal::Namespace(_))
+            && resource.is_generated()
+        {
             let field = path::key("labels", labels::MANAGED_BY);
             return Err(Rejection::invalid(&field, "is set by the control plane: remove it"));
         }
@@ -194,7 +196,18 @@ impl Admission<'_> {
     fn check_trust_domain(&self, resource: &Resource) -> Result<(), Rejection> {
         let Ok(trust) = resource.decode::<MeshTrust>() else { return Ok(()) };
         let mesh = resource.key.mesh();
-        if !self.snapshot.identities(mesh).is_own_trust_domain(mesh, &trust.trust_domain) {
+
+        // An administrator can trust another installation whose domain comes from the same template.
+        let mut zones =
+            Vec::from_iter(self.snapshot.of_kind(Kind::Zone).map(|zone| zone.key.name()));
+        zones.extend(self.role.zone().map(AsRef::as_ref));
+        if self.principal != Principal::Administrator || zones.is_empty() {
+            zones = vec![ANY_ZONE];
+        }
+
+        let identities = self.snapshot.identities(mesh);
+        if !zones.iter().any(|zone| identities.is_own_trust_domain(mesh, zone, &trust.trust_domain))
+        {
             return Ok(());
         }
         let reason = format!(

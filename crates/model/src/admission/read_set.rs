@@ -64,9 +64,12 @@ impl ReadSet<'_> {
                 self.add_list(Kind::MeshExternalService, mesh);
                 self.add_list(Kind::ExternalService, mesh);
             }
-            // The keys of the mesh's CAs, and its trust domains.
-            Kind::MeshExternalService | Kind::ExternalService | Kind::MeshTrust => {
+            // The keys of the mesh's CAs.
+            Kind::MeshExternalService | Kind::ExternalService => self.add_mtls_settings(mesh),
+            // The mesh's own trust domains.
+            Kind::MeshTrust => {
                 self.add_mtls_settings(mesh);
+                self.add_list(Kind::Zone, "");
             }
             // The CAs and external services that use the Secret.
             Kind::Secret => {

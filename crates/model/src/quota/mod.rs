@@ -83,12 +83,14 @@ pub enum Metric {
     /// Bytes that producer policies add to any one sidecar, or a mesh's external services to an egress. It
     /// is enforced when that proxy is planned.
     ProxyMemory,
+    /// Bytes that patches add to, or process in, any one sidecar. It is enforced when they are applied.
+    Patches,
     /// Changes per minute, counting one more for each 32 KiB. Further changes are delayed.
     Changes,
 }
 
 impl Metric {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Storage,
         Self::Policies,
         Self::Shared,
@@ -98,6 +100,7 @@ impl Metric {
         Self::OmittedHosts,
         Self::Ingresses,
         Self::ProxyMemory,
+        Self::Patches,
         Self::Changes,
     ];
 
@@ -112,12 +115,16 @@ impl Metric {
             Self::OmittedHosts => "omitted-hosts",
             Self::Ingresses => "ingresses",
             Self::ProxyMemory => "proxy-memory",
+            Self::Patches => "patches",
             Self::Changes => "changes",
         }
     }
 
     pub const fn is_in_bytes(self) -> bool {
-        matches!(self, Self::Storage | Self::Policies | Self::Shared | Self::ProxyMemory)
+        matches!(
+            self,
+            Self::Storage | Self::Policies | Self::Shared | Self::ProxyMemory | Self::Patches
+        )
     }
 
     /// Formats an amount with its unit.
@@ -141,11 +148,13 @@ const fn default_limit(scope: QuotaScope, metric: Metric, total: u64) -> Option<
         // Each can select every proxy of the mesh.
         (QuotaScope::Mesh, Metric::Services | Metric::MeshServices) => 1_000,
         (QuotaScope::Mesh, Metric::ProxyMemory) => 512 * MIB,
+        // About ten patches that each change a thousand clusters or listeners.
+        (QuotaScope::Mesh, Metric::Patches) => 32 * MIB,
 
         (QuotaScope::Zone, Metric::Storage) => total / 2,
         (QuotaScope::Zone, Metric::Policies | Metric::Shared | Metric::ProxyMemory) => 16 * MIB,
-        // More than fit in the list of one ingress.
-        (QuotaScope::Zone, Metric::Services) => 6_000,
+        // A zone publishes half as many, which is about what fits in the list of one ingress.
+        (QuotaScope::Zone, Metric::Services) => 8_000,
         (QuotaScope::Zone, Metric::MeshServices) => 20_000,
         (QuotaScope::Zone, Metric::Ingresses) => 24,
         (QuotaScope::Zone, Metric::Changes) => 1_200,

@@ -9,8 +9,10 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use higuma_policy::services::MultiZoneService;
+
 use crate::spec::{Dataplane, Mesh, MeshServicesMode, MtlsMode};
-use crate::{Key, Kind, Snapshot};
+use crate::{Key, Kind, Snapshot, labels};
 
 /// Maximum number of warnings per category.
 const MAX_LINES: usize = 10;
@@ -74,7 +76,27 @@ fn warnings(
     for warnings in effect::policy_warnings(after, written) {
         append_truncated(&mut lines, warnings);
     }
+
+    let services = written.iter().filter(|key| key.kind() == Kind::MeshMultiZoneService);
+    let open = services.take(MAX_LINES).filter_map(|key| open_selector_warning(after, key));
+    lines.extend(open);
     lines
+}
+
+/// Warns about a MeshMultiZoneService that a Service of any Kubernetes namespace can join.
+fn open_selector_warning(state: &Snapshot, key: &Key) -> Option<String> {
+    let service = state.get(key)?.decode::<MultiZoneService>().ok()?;
+    if service.labels().contains_key(labels::NAMESPACE) {
+        return None;
+    }
+
+    let mut services = state.in_mesh(Kind::MeshService, key.mesh());
+    services.find(|service| service.tenant_namespace().is_some())?;
+    Some(format!(
+        "{key} selects MeshServices of all namespaces, so any tenant can receive its calls: add {} \
+         to its matchLabels",
+        labels::NAMESPACE
+    ))
 }
 
 /// Returns a warning for each service, tag or proxy that a mesh's policies refer to and that does not

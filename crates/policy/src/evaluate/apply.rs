@@ -1,9 +1,10 @@
 //! Application of merged configurations to a plan.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::merge::{self, Layer, Origins};
+use super::work::{Work, max_steps, merge_steps};
 use super::{Context, Effective, Place, Report, Severity, select};
 use crate::destination::Protocol;
 use crate::plan::{Client, ClusterSettings, InboundPlan, OutboundPlan, ProxySettings, RoutePlan};
@@ -97,6 +98,9 @@ pub(super) struct Evaluation<'a> {
     pub(super) report: &'a mut Report,
     /// A policy of each kind that has been applied.
     pub(super) applied: BTreeMap<&'static str, &'a Policy>,
+    work: Work<'a>,
+    /// The policies that were skipped because their owner has exceeded [`max_steps`].
+    unaffordable: BTreeSet<&'a PolicyName>,
 }
 
 impl<'a> Evaluation<'a> {
@@ -106,8 +110,40 @@ impl<'a> Evaluation<'a> {
         subject: String,
         report: &'a mut Report,
     ) -> Self {
-        let (route, applied) = Default::default();
-        Self { cx, protocol, route, subject, report, applied }
+        Self {
+            cx,
+            protocol,
+            route: RouteContext::default(),
+            subject,
+            report,
+            applied: BTreeMap::new(),
+            work: Work::default(),
+            unaffordable: BTreeSet::new(),
+        }
+    }
+
+    /// Charges work to the owner of a policy. Returns false, and reports the policy, if that owner has
+    /// none left. Permissions have their own limit, which fails closed.
+    pub(super) fn charge(&mut self, policy: &'a Policy, steps: usize) -> bool {
+        if policy.kind.fail_closed.is_some() {
+            return true;
+        }
+
+        self.work.add(policy, steps);
+        let limit = max_steps(policy);
+        if self.work.get(policy) <= limit {
+            return true;
+        }
+
+        if self.unaffordable.insert(&policy.id) {
+            let message = format!(
+                "not fully applied to {}, because its owner's policies take more than {limit} \
+                 steps to evaluate there: use fewer items, matches or routes",
+                self.subject
+            );
+            self.report.note(&policy.id, Severity::Skipped, message);
+        }
+        false
     }
 
     /// Returns whether a successor of the policies' kind has been applied, and reports it.
@@ -130,7 +166,10 @@ impl<'a> Evaluation<'a> {
         target: &mut Target<'_>,
         place: Option<Place>,
     ) {
-        while let Some(&(winner, _)) = layers.last() {
+        loop {
+            layers.retain(|(policy, conf)| self.charge(policy, merge_steps(conf)));
+            let Some(&(winner, _)) = layers.last() else { return };
+
             let (conf, origins) = merge::merge(&layers);
             let (cx, protocol, route, notes) = (self.cx, self.protocol, self.route, Vec::new());
             let mut apply = Apply {

@@ -1,7 +1,9 @@
 //! Selection of the items of policies whose configurations are merged.
 
-use super::Context;
+use std::collections::BTreeMap;
+
 use super::merge::Layer;
+use super::{Context, Selection};
 use crate::kind::items;
 use crate::plan::{Client, RuleId};
 use crate::policy::{Item, Policy};
@@ -35,11 +37,67 @@ pub(super) fn service_layers<'a>(
     items.map(|(policy, item)| (*policy, &item.conf)).collect()
 }
 
-/// Returns whether a MeshHTTPRoute has a rule with the same `matches` for `service`.
-pub(super) fn has_rule(route: &Policy, rule: &RuleId, service: &str, cx: Context<'_>) -> bool {
-    let to = route.to.iter().filter(|item| is_for_service(&(route, item), service, cx));
-    let mut rules = to.flat_map(|item| items(&item.conf["rules"]));
-    rules.any(|other| serde_json::to_string(&other["matches"]).is_ok_and(|m| m == rule.matches))
+/// Returns whether a `to` item applies only to the rules of some MeshHTTPRoutes.
+pub(super) fn targets_routes((policy, item): &(&Policy, &Item)) -> bool {
+    policy.top.kind == TargetKind::MeshHTTPRoute || item.target.kind == TargetKind::MeshHTTPRoute
+}
+
+/// The route policies for one service, by the `matches` of their rules in JSON.
+pub(super) struct RuleIndex<'a>(BTreeMap<String, Vec<&'a Policy>>);
+
+impl<'a> RuleIndex<'a> {
+    pub(super) fn new(selection: &'a Selection, service: &str, cx: Context<'_>) -> Self {
+        let mut index = BTreeMap::<String, Vec<_>>::new();
+        for policy in selection.policies() {
+            let to = policy.to.iter().filter(|item| is_for_service(&(policy, item), service, cx));
+            for rule in to.flat_map(|item| items(&item.conf["rules"])) {
+                index.entry(rule["matches"].to_string()).or_default().push(policy);
+            }
+        }
+        Self(index)
+    }
+
+    /// Returns the policies that have a rule with the same `matches`.
+    pub(super) fn policies_with(&self, rule: &RuleId) -> &[&'a Policy] {
+        self.0.get(&rule.matches).map_or(&[], Vec::as_slice)
+    }
+}
+
+/// Returns the layers for a rule that `routes` have, or `None` if no item targets it. As in Kuma, a `to`
+/// item for a route builds on those for the mesh, and a top-level reference also on those for the service.
+pub(super) fn route_layers<'a>(
+    items: &[(&'a Policy, &'a Item)],
+    rule: &RuleId,
+    routes: &[&Policy],
+    service: &str,
+    cx: Context<'_>,
+) -> Option<Vec<Layer<'a>>> {
+    let winner = routes.iter().find(|route| route.id == rule.policy)?;
+    let is_by_item = |(policy, item): &(&Policy, &Item)| {
+        item.target.kind == TargetKind::MeshHTTPRoute
+            && item.target.selects_resource(winner.named(), policy.namespace())
+    };
+    let is_by_top = |(policy, _): &(&Policy, &Item)| {
+        policy.top.kind == TargetKind::MeshHTTPRoute
+            && routes
+                .iter()
+                .any(|route| policy.top.selects_resource(route.named(), policy.namespace()))
+    };
+
+    let has_item = items.iter().any(is_by_item);
+    if !has_item && !items.iter().any(is_by_top) {
+        return None;
+    }
+
+    let mut layers = Vec::new();
+    for entry @ (policy, item) in items {
+        let is_inherited = is_for_service(entry, service, cx)
+            && (!has_item || item.target.kind == TargetKind::Mesh);
+        if is_inherited || is_by_item(entry) || is_by_top(entry) {
+            layers.push((*policy, &item.conf));
+        }
+    }
+    Some(layers)
 }
 
 /// Groups an inbound's items into the configurations to apply. Unless they add up, each distinct

@@ -11,7 +11,9 @@ mod report;
 mod select;
 #[cfg(test)]
 mod tests;
+mod work;
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 pub use policies::Policies;
@@ -21,18 +23,18 @@ pub use select::{Selection, Selector};
 use crate::destination::{Destination, Protocol};
 use crate::kind::{Phase, PolicyKind};
 use crate::kinds::{Logging, MeshTracing};
-use crate::plan::Access;
 use crate::plan::{
-    ClusterSettings, Collector, InboundPlan, OutboundPlan, ProxySettings, RetryRule, RuleId,
+    Access, ClusterSettings, Collector, InboundPlan, OutboundPlan, ProxySettings, RetryRule,
 };
 use crate::policy::{Item, Order, Policy};
 use crate::role::PolicyRole;
+use crate::schema::regex;
 use crate::services::{ServiceId, ServicePort, ServiceRef};
 use crate::target::{Labels, TargetKind, TargetRef};
 pub(crate) use apply::{Apply, Target};
 use apply::{Evaluation, RouteContext};
-use layers::{by_client, has_rule, is_for_service, service_layers};
-use merge::Layer;
+use layers::{RuleIndex, by_client, is_for_service, route_layers, service_layers, targets_routes};
+use work::{COMPARISONS_PER_STEP, Work};
 
 /// The most that the permissions of one inbound may take, which is about 2,500 callers.
 const MAX_PERMISSION_BYTES: usize = 256 << 10;
@@ -95,6 +97,8 @@ pub struct ProducerItems<'a> {
     pub policy: &'a Policy,
     /// The size of their configurations in JSON.
     pub bytes: u64,
+    /// The memory that their regular expressions take in Envoy.
+    pub regex_bytes: u64,
     /// Whether they define routes, as opposed to settings that each route and cluster repeats.
     pub is_route: bool,
 }
@@ -174,7 +178,16 @@ impl Selection {
             let items = items.into_iter().flat_map(|(policy, item)| {
                 item.clients.iter().map(move |client| (client, (policy, &item.conf)))
             });
-            for (client, layers) in by_client(items.collect(), kind.inbound_is_additive) {
+            let mut items = Vec::from_iter(items);
+
+            // Each client is compared with the earlier ones.
+            let mut earlier = Work::default();
+            items.retain(|(_, (policy, _))| {
+                earlier.add(policy, 1);
+                evaluation.charge(policy, earlier.get(policy) / COMPARISONS_PER_STEP)
+            });
+
+            for (client, layers) in by_client(items, kind.inbound_is_additive) {
                 let place =
                     evaluation.report.effective.as_ref().map(|_| Place::Inbound(client.clone()));
                 evaluation.apply(layers, &mut Target::Inbound(client, &mut plan), place);
@@ -188,12 +201,25 @@ impl Selection {
                  {MAX_PERMISSION_BYTES} bytes or expand to more than {MAX_PERMISSION_MATCHERS} \
                  matchers: select callers by a common tag, or use fewer Deny items in from"
             );
-            let largest = self.permissions().max_by_key(|policy| (policy.bytes(), &policy.id));
-            if let Some(policy) = largest {
-                report.note(&policy.id, Severity::Skipped, message);
+
+            // A namespace that overloads its own inbound must not fail an administrator's wait.
+            let namespaced = self.without(|policy| policy.role == PolicyRole::System);
+            let is_cause = 2 * namespaced.permission_bytes() > self.permission_bytes();
+            let causes = if is_cause { &namespaced } else { self };
+
+            let mut names = Vec::from_iter(causes.permissions().map(Policy::name));
+            names.sort();
+            for name in names {
+                report.note(name, Severity::Skipped, message.clone());
             }
         }
         plan
+    }
+
+    /// Returns who may call the inbound that this selection was made for. Only permissions are evaluated.
+    pub fn access(&self, service: &str, cx: Context<'_>, report: &mut Report) -> Access {
+        let permissions = self.without(|policy| policy.kind.fail_closed.is_none());
+        permissions.inbound(service, Protocol::Tcp, cx, report).access
     }
 
     fn permissions(&self) -> impl Iterator<Item = &Policy> {
@@ -241,8 +267,10 @@ impl Selection {
         }
         // The routes of an outbound without instances serve only a listener that used to be HTTP.
         evaluation.protocol = plan.protocol.unwrap_or(Protocol::Http);
+        let rules = LazyCell::new(|| RuleIndex::new(self, service, cx));
         for kind in settings {
-            let items = self.items(kind, service, |policy| &policy.to);
+            let mut items = self.items(kind, service, |policy| &policy.to);
+            items.retain(|item| targets_routes(item) || is_for_service(item, service, cx));
             let common = service_layers(&items, service, cx);
             if evaluation.is_overridden(&common) {
                 continue;
@@ -255,10 +283,18 @@ impl Selection {
             let mut recorded = Vec::new();
             let count = if evaluation.protocol.is_http() { plan.routes.len() } else { 0 };
             for route in &mut plan.routes[..count] {
-                let own = route
-                    .rule
-                    .clone()
-                    .and_then(|rule| Some((self.route_layers(&items, &rule, service, cx)?, rule)));
+                let mut own = None;
+                if let Some(rule) = &route.rule
+                    && items.iter().any(targets_routes)
+                {
+                    let routes = rules.policies_with(rule);
+                    let steps = 1 + routes.len() / COMPARISONS_PER_STEP;
+                    items.retain(|(policy, _)| evaluation.charge(policy, steps));
+
+                    let layers = route_layers(&items, rule, routes, service, cx);
+                    own = layers.map(|layers| (layers, rule.clone()));
+                }
+
                 evaluation.route = RouteContext { is_targeted: own.is_some(), count };
                 let place = own.as_ref().map(|(_, rule)| Place::Route(rule.clone()));
                 let place = place.filter(|place| !recorded.contains(place));
@@ -297,10 +333,13 @@ impl Selection {
                 item.target.kind == TargetKind::MeshHTTPRoute
                     || is_for_service(&(policy, item), service, cx)
             };
-            let sizes = policy.to.iter().filter(applies).map(|item| item.conf.to_string().len());
-            let bytes = sizes.sum::<usize>() as u64;
             let is_route = policy.kind.phase == Phase::Routes;
-            all.push(ProducerItems { policy, bytes, is_route });
+            let mut items = ProducerItems { policy, bytes: 0, regex_bytes: 0, is_route };
+            for item in policy.to.iter().filter(applies) {
+                items.bytes += item.conf.to_string().len() as u64;
+                items.regex_bytes += regex::compiled_bytes(&item.conf);
+            }
+            all.push(items);
         }
         all
     }
@@ -317,41 +356,5 @@ impl Selection {
             }
         }
         settings
-    }
-
-    /// Returns the layers for a route's rule, or `None` if no item targets it. As in Kuma, a `to`
-    /// item for a route builds on those for the mesh, and a top-level reference also on those for
-    /// the service.
-    fn route_layers<'a>(
-        &self,
-        items: &[(&'a Policy, &'a Item)],
-        rule: &RuleId,
-        service: &str,
-        cx: Context<'_>,
-    ) -> Option<Vec<Layer<'a>>> {
-        let routes = || self.0.iter().filter(|policy| policy.kind.name == rule.policy.kind);
-        let is_by_item = |(policy, item): &(&Policy, &Item)| {
-            item.target.kind == TargetKind::MeshHTTPRoute
-                && routes().any(|route| {
-                    route.id == rule.policy
-                        && item.target.selects_resource(route.named(), policy.namespace())
-                })
-        };
-        let is_by_top = |(policy, _): &(&Policy, &Item)| {
-            policy.top.kind == TargetKind::MeshHTTPRoute
-                && routes().any(|route| {
-                    policy.top.selects_resource(route.named(), policy.namespace())
-                        && has_rule(route, rule, service, cx)
-                })
-        };
-        let has_item = items.iter().any(is_by_item);
-        (has_item || items.iter().any(is_by_top)).then(|| {
-            let is_inherited = |entry: &(&Policy, &Item)| {
-                is_for_service(entry, service, cx)
-                    && (!has_item || entry.1.target.kind == TargetKind::Mesh)
-            };
-            let layers = items.iter().filter(|e| is_by_item(e) || is_by_top(e) || is_inherited(e));
-            layers.map(|(policy, item)| (*policy, &item.conf)).collect()
-        })
     }
 }

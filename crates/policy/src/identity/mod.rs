@@ -30,6 +30,9 @@ pub const VERIFIED_ACCOUNT_LABEL: &str = "higuma.io/service-account";
 #[error("{0}")]
 pub struct NoSpiffeId(String);
 
+/// Stands for every zone, including future ones.
+pub const ANY_ZONE: &str = "*";
+
 const DEFAULT_TRUST_DOMAIN: &str = "{{ .Mesh }}.{{ .Zone }}.mesh.local";
 const POD_PATH: &str = "/ns/{{ .Namespace }}/sa/{{ .ServiceAccount }}";
 const WORKLOAD_PATH: &str = "/workload/{{ .Workload }}";
@@ -204,12 +207,13 @@ impl MeshIdentity {
         .map_err(NoSpiffeId)
     }
 
-    /// Returns whether the identity can give a proxy in `mesh` an ID in `domain`.
-    pub fn may_use_trust_domain(&self, mesh: &str, domain: &str) -> bool {
-        const ANY: &str = "*";
+    /// Returns whether the identity can give a proxy in `mesh` and `zone` an ID in `domain`.
+    fn may_use_trust_domain(&self, mesh: &str, zone: &str, domain: &str) -> bool {
+        const ANY: &str = ANY_ZONE;
         let template = self.spiffe_id.trust_domain.as_deref().unwrap_or(DEFAULT_TRUST_DOMAIN);
         let pattern = render(template, |variable| match variable {
             Variable::Field("Mesh") => Some(mesh),
+            Variable::Field("Zone") | Variable::Label("kuma.io/zone") => Some(zone),
             Variable::Field(_) | Variable::Label(_) => Some(ANY),
         });
         let Ok(pattern) = pattern else { return false };
@@ -250,11 +254,11 @@ impl Identities {
         format!("identity.{name}")
     }
 
-    /// Returns whether the proxies of `mesh` can have IDs in `domain`. A MeshTrust for such a domain
+    /// Returns whether the proxies of `mesh` in `zone` can have IDs in `domain`. A MeshTrust for such a domain
     /// would let its CAs impersonate them.
-    pub fn is_own_trust_domain(&self, mesh: &str, domain: &str) -> bool {
+    pub fn is_own_trust_domain(&self, mesh: &str, zone: &str, domain: &str) -> bool {
         domain == mesh
-            || self.0.values().any(|identity| identity.may_use_trust_domain(mesh, domain))
+            || self.0.values().any(|identity| identity.may_use_trust_domain(mesh, zone, domain))
     }
 
     /// Returns the backends of all identities with a CA.

@@ -10,7 +10,8 @@ use crate::evaluate::Apply;
 use crate::kind::{Applied, Conf, PolicyType, Section, Shape, Usage};
 use crate::plan::{Operation, Patch, PatchChange, PatchTarget, ProxySettings};
 use crate::tags::Tags;
-use crate::violation::{Field, excerpt, path};
+use crate::violation::{Field, path};
+use crate::yaml::parse_yaml;
 
 /// The changes. A change that Envoy rejects is reported and skipped.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -167,12 +168,6 @@ impl<O: Copy + Into<Operation>> Change<O> {
         );
         Ok(PatchChange::Json(json_patch::Patch(operations.collect::<Result<_, _>>()?)))
     }
-}
-
-pub(super) fn parse_yaml(text: &str) -> Result<Value, String> {
-    let options = serde_saphyr::options! { strict_booleans: true };
-    let value = serde_saphyr::from_str_with_options(text, options);
-    value.map_err(|error| format!("is not valid YAML: {}", excerpt(&error.to_string())))
 }
 
 /// Checks an Envoy message, and returns it with the field names that resources are decoded with. A

@@ -195,7 +195,18 @@ pub enum LoadBalancer {
 }
 
 impl LoadBalancer {
-    /// Returns the most memory that the algorithm's hash table takes in Envoy, for one cluster.
+    /// Envoy's default for the maximum size of a ring. It is more than a policy can specify.
+    pub(crate) const DEFAULT_MAX_RING_SIZE: u64 = 8 << 20;
+
+    /// Returns the memory of the algorithm's hash table in Envoy, for one cluster with equal weights.
+    pub fn min_table_bytes(mut self) -> u64 {
+        if let Self::RingHash { min_size, max_size, .. } = &mut self {
+            *max_size = *min_size;
+        }
+        self.table_bytes()
+    }
+
+    /// Returns the memory of the largest hash table that the policy asks for, for one cluster.
     pub fn table_bytes(self) -> u64 {
         const RING_ENTRY_BYTES: u64 = 48;
         const MAGLEV_ENTRY_BYTES: u64 = 8;
@@ -203,6 +214,9 @@ impl LoadBalancer {
 
         match self {
             Self::RoundRobin | Self::LeastRequest { .. } | Self::Random => 0,
+            Self::RingHash { min_size, max_size: Self::DEFAULT_MAX_RING_SIZE, .. } => {
+                min_size * RING_ENTRY_BYTES
+            }
             Self::RingHash { max_size, .. } => max_size * RING_ENTRY_BYTES,
             Self::Maglev(size) => size.unwrap_or(DEFAULT_MAGLEV_SIZE) * MAGLEV_ENTRY_BYTES,
         }

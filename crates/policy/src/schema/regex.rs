@@ -8,6 +8,7 @@ use regex_syntax::ast::{
 };
 use regex_syntax::ast::{HexLiteralKind, Span};
 use regex_syntax::hir::translate::Translator;
+use serde_json::Value;
 
 const MAX_BYTES: usize = 1024;
 const MAX_DEPTH: u32 = 32;
@@ -37,6 +38,24 @@ pub(crate) fn check(pattern: &str) -> Result<(), String> {
     }
     let translated = Translator::new().translate(pattern, &ast);
     translated.map(drop).map_err(|error| invalid(error.kind().to_string()))
+}
+
+/// Estimates Envoy's memory for the compiled `RegularExpression` matches within a configuration.
+pub(crate) fn compiled_bytes(conf: &Value) -> u64 {
+    /// Three times the largest measured value, because compiling also takes time on Envoy's main thread.
+    const INSTRUCTION_BYTES: u64 = 32;
+
+    match conf {
+        Value::Object(_) if conf["type"] == "RegularExpression" => {
+            let pattern = conf["value"].as_str().unwrap_or_default();
+            let ast = ParserBuilder::new().nest_limit(MAX_DEPTH).build().parse(pattern);
+            let instructions = ast.ok().and_then(|ast| size(&ast, 1).ok());
+            instructions.unwrap_or(MAX_PROGRAM_SIZE) * INSTRUCTION_BYTES
+        }
+        Value::Object(fields) => fields.values().map(compiled_bytes).sum(),
+        Value::Array(items) => items.iter().map(compiled_bytes).sum(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
+    }
 }
 
 /// Estimates the program size. `repeats` is the product of the enclosing counted repetitions.

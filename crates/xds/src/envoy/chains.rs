@@ -42,10 +42,10 @@ pub(super) struct History {
     /// See [`ListenerPlan::denied_servers`](crate::plan::ListenerPlan). Part of the plaintext chain's
     /// name, because no other proxy could close the connections to an external server.
     #[serde(rename = "d", default, skip_serializing_if = "is_zero")]
-    denied_servers: usize,
+    denied_servers: u64,
 }
 
-fn is_zero(number: &usize) -> bool {
+fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
@@ -67,7 +67,7 @@ impl History {
         Self { generation: 0, timeouts: vec![timeouts], permitted, denied_servers: 0 }
     }
 
-    pub(super) fn with_denied_servers(self, denied_servers: usize) -> Self {
+    pub(super) fn with_denied_servers(self, denied_servers: u64) -> Self {
         Self { denied_servers, ..self }
     }
 
@@ -106,7 +106,7 @@ impl History {
             let (name, current) = match chain.transport_socket {
                 Some(_) => (format!("mtls-{}", self.generation), &mut mtls),
                 None if self.denied_servers > 0 => {
-                    (format!("plaintext-denied-{}", self.denied_servers), &mut plaintext)
+                    (format!("plaintext-denied-{:x}", self.denied_servers), &mut plaintext)
                 }
                 None => ("plaintext".to_owned(), &mut plaintext),
             };

@@ -6,7 +6,7 @@ use higuma_api::insight::Rates;
 use higuma_api::plan::{CallChange, Plan};
 use higuma_model::Key;
 use higuma_policy::plan::{Access, Caller};
-use higuma_policy::{Context, Protocol, Report, Selection};
+use higuma_policy::{Context, Report, Selection};
 
 use super::{MAX_LISTED, ZoneChange};
 use crate::world::MeshWorld;
@@ -146,7 +146,5 @@ fn destinations(
 
 fn access(mesh: &MeshWorld, selection: &Selection) -> Option<Access> {
     let cx = Context { mesh: &mesh.context, services: mesh };
-    mesh.mtls
-        .takes_tls
-        .then(|| selection.inbound("", Protocol::Tcp, cx, &mut Report::default()).access)
+    mesh.mtls.takes_tls.then(|| selection.access("", cx, &mut Report::default()))
 }

@@ -140,7 +140,7 @@ mod tests {
     fn exceeded_limit(operations: Vec<Value>) -> LimitExceeded {
         let operations: json_patch::Patch = serde_json::from_value(operations.into()).unwrap();
         let mut target = json!({"x": {}, "list": ["item"]});
-        match apply_operations(&operations, &mut target, &mut Budget::default()) {
+        match apply_operations(&operations, &mut target, &mut Budget::new(usize::MAX)) {
             Err(EditError::Limit(limit)) => limit,
             other => panic!("{other:?}"),
         }
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn copies_cannot_double_the_size() {
         let copy = json!({"op": "copy", "from": "/list", "path": "/list/-"});
-        assert_eq!(exceeded_limit(vec![copy; 40]), LimitExceeded::Size);
+        assert_eq!(exceeded_limit(vec![copy; 40]), LimitExceeded::Size(4 << 20));
     }
 
     #[test]

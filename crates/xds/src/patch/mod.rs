@@ -7,15 +7,15 @@ mod budget;
 mod edit;
 mod status;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use envoy_types::pb::google::protobuf::Any;
-use higuma_model::Capability;
+use higuma_model::{Capability, Metric, QuotaScope, Quotas, quota_remedy};
 use higuma_policy::plan::{Operation, Patch, PatchChange, PatchTarget};
 use higuma_policy::{Tags, envoy_json};
 
-use budget::Budget;
+use budget::{Budget, Budgets, ProxyBudget};
 use edit::EditError;
 pub use status::PatchStatus;
 
@@ -35,12 +35,13 @@ pub(crate) struct Patched {
     outcome: Arc<Outcome>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Outcome {
     /// `None` if it was removed.
     resource: Option<Arc<Encoded>>,
     applied: Vec<PatchId>,
     failed: Vec<(PatchId, String)>,
+    budgets: Budgets,
 }
 
 /// The results of one list of patches, which the proxies with that list share.
@@ -64,6 +65,7 @@ impl PatchCache {
         original: &Arc<Encoded>,
         patches: &[Patch],
         selected: Vec<usize>,
+        share: usize,
     ) -> Arc<Outcome> {
         let key = (original.version().to_owned(), selected);
         let lock = || self.outcomes.lock().unwrap_or_else(PoisonError::into_inner);
@@ -73,6 +75,7 @@ impl PatchCache {
         let outcome = Arc::new(run(
             original,
             key.1.iter().map(|index| (&self.ids[*index], &patches[*index])),
+            share,
         ));
         let mut outcomes = lock();
         if outcomes.len().is_power_of_two() {
@@ -83,18 +86,18 @@ impl PatchCache {
     }
 }
 
-/// Applies patches to one resource.
+/// Applies patches to one resource. Each policy can spend up to `share` bytes.
 fn run<'a>(
     original: &Arc<Encoded>,
     patches: impl Iterator<Item = (&'a PatchId, &'a Patch)>,
+    share: usize,
 ) -> Outcome {
-    let mut outcome =
-        Outcome { resource: Some(original.clone()), applied: Vec::new(), failed: Vec::new() };
-    let mut budgets = HashMap::<&str, Budget>::new();
+    let mut outcome = Outcome { resource: Some(original.clone()), ..Outcome::default() };
 
     for (id, patch) in patches {
         let Some(current) = &outcome.resource else { break };
-        let budget = budgets.entry(&patch.policy.stored_name).or_default();
+        let budget = outcome.budgets.entry(patch.policy.stored_name.clone());
+        let budget = budget.or_insert_with(|| Budget::new(share));
         match run_one(current, id, patch, budget) {
             Ok(resource) if resource == outcome.resource => {}
             Ok(resource) => {
@@ -115,7 +118,7 @@ fn run_one(
     patch: &Patch,
     budget: &mut Budget,
 ) -> Result<Option<Arc<Encoded>>, EditError> {
-    budget.charge_patch()?;
+    budget.charge_patch(current.size())?;
     let Any { type_url, value } = current.any();
     let before = envoy_json::decode(&type_url, &value)?;
 
@@ -239,7 +242,12 @@ fn added(id: &PatchId, patch: &Patch) -> Option<(Arc<str>, Arc<Encoded>)> {
 }
 
 /// Applies a sidecar's patches to its configuration, and reports those that are skipped.
-pub(crate) fn apply(proxy: &Proxy, plan: &mut ProxyPlan, config: &mut Config) -> Vec<Patched> {
+pub(crate) fn apply(
+    quotas: &Quotas,
+    proxy: &Proxy,
+    plan: &mut ProxyPlan,
+    config: &mut Config,
+) -> Vec<Patched> {
     if !proxy.host.allows(Capability::Code) {
         return Vec::new();
     }
@@ -259,10 +267,17 @@ pub(crate) fn apply(proxy: &Proxy, plan: &mut ProxyPlan, config: &mut Config) ->
         patched.push(Patched {
             kind,
             name,
-            outcome: Arc::new(Outcome { resource: Some(resource), applied, failed: Vec::new() }),
+            outcome: Arc::new(Outcome { resource: Some(resource), applied, ..Outcome::default() }),
         });
     }
-    let (subjects, none) = (subjects(plan), Subject::default());
+
+    let mesh = proxy.key.mesh();
+    let quota = quotas.limit(QuotaScope::Mesh, mesh, Metric::Patches).unwrap_or(u64::MAX);
+    let mut budget = ProxyBudget::new(quota, patches);
+    let mut over_quota = BTreeSet::new();
+
+    let subjects = subjects(plan);
+    let none = Subject::default();
     for kind in [ResourceType::Cluster, ResourceType::Listener, ResourceType::Route] {
         config.resources_mut(kind).retain(|name, resource| {
             let key = (kind, name.clone());
@@ -272,15 +287,29 @@ pub(crate) fn apply(proxy: &Proxy, plan: &mut ProxyPlan, config: &mut Config) ->
                     && resource_type(&patches[**index]) == kind
                     && subject.is_selected(name, &patches[**index])
             });
-            let selected: Vec<_> = selected.copied().collect();
+            let mut selected: Vec<_> = selected.copied().collect();
+            for index in selected.extract_if(.., |index| !budget.allows(&patches[*index])) {
+                over_quota.insert(&patches[index].policy);
+            }
             if selected.is_empty() || resource.refs().is_placeholder {
                 return true;
             }
-            let outcome = cache.get_or_apply(resource, patches, selected);
+            let outcome = cache.get_or_apply(resource, patches, selected, budget.share());
+            budget.charge(&outcome.budgets);
             patched.push(Patched { kind, name: key.1, outcome: outcome.clone() });
             outcome.resource.clone().map(|new| *resource = new).is_some()
         });
     }
+
+    for policy in over_quota {
+        let message = format!(
+            "not applied to all resources, because the patches of one proxy would process more than \
+             {quota} bytes: narrow its matches, or else {}",
+            quota_remedy(QuotaScope::Mesh, mesh, Metric::Patches)
+        );
+        plan.report(Problem::skipped(&policy_key(mesh, policy), message));
+    }
+
     let failed: HashMap<_, _> =
         patched.iter().flat_map(|it| &it.outcome.failed).map(|(id, reason)| (id, reason)).collect();
     for (id, patch) in cache.ids.iter().zip(patches) {

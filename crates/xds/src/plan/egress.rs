@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use higuma_model::spec::Tags;
 use higuma_model::{Key, Metric, QuotaScope, quota_remedy};
-use higuma_policy::plan::{Access, ClusterSettings, LoadBalancer, TlsParams, UNDELIVERED_HEADER};
+use higuma_policy::plan::{Access, ClusterSettings, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::{Context, Labels, Report, subset_tags};
 
 use super::inbound::{route_to, routes};
@@ -139,7 +139,8 @@ impl Egress<'_> {
 
         let message = format!(
             "gets no traffic through the egress, where the external services of mesh {mesh} would \
-             take more than {limit} bytes: use fewer endpoints or health checks, or smaller hash tables, or else {}",
+             take more than {limit} bytes: use fewer endpoints or health checks, or smaller \
+             hash tables, or else {}",
             quota_remedy(QuotaScope::Mesh, mesh, Metric::ProxyMemory)
         );
         self.plan.report(Problem::skipped(service, message));
@@ -182,7 +183,7 @@ impl Egress<'_> {
         let (protocol, cx) = (cluster.protocol(), Context { mesh: &mesh.context, services: mesh });
         let mut inbound =
             first.selection.inbound(&service.name, protocol, cx, &mut Report::default());
-        let mtls = Authorization::new(mesh_name, mesh, first.access.clone());
+        let mtls = Authorization::new(mesh_name, mesh, self.world.zone(), first.access.clone());
         let (stat_prefix, connection) = (Arc::<str>::from(&*cluster.stat_name), inbound.connection);
         let mut route_table = None;
         let handler = if protocol.is_http() {
@@ -251,12 +252,6 @@ fn external_bytes(cluster: &ClusterPlan, access: &Access) -> u64 {
     let with_tls = servers.iter().filter(|server| server.tls.is_some()).count() as u64;
     let priorities = BTreeSet::from_iter(servers.iter().map(|server| server.priority)).len() as u64;
 
-    // External servers have equal weights, so a ring stays at its minimum size.
-    let mut balancer = cluster.balancer;
-    if let LoadBalancer::RingHash { min_size, max_size, .. } = &mut balancer {
-        *max_size = *min_size;
-    }
-
     let checks = cluster.health_check.as_ref().map_or(0, |check| {
         let interval = check.interval.min(check.idle_interval);
         let millis = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(1);
@@ -267,6 +262,6 @@ fn external_bytes(cluster: &ClusterPlan, access: &Access) -> u64 {
         + checks
         + servers.len() as u64 * SERVER_BYTES
         + with_tls * TLS_CONTEXT_BYTES
-        + priorities * balancer.table_bytes()
+        + priorities * cluster.balancer.min_table_bytes()
         + access.matchers() as u64 * MATCHER_BYTES
 }

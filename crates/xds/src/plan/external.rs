@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use higuma_model::Key;
 use higuma_model::spec::EGRESS_IDENTITY;
+use higuma_model::{Key, fnv1a};
 use higuma_policy::plan::{Access, ClusterSettings, Limit, RETRY_POLICY_HEADER, TAGS_HEADER};
 use higuma_policy::services::{ExternalEndpoint, Origination, Pem};
 use higuma_policy::{Destination, Protocol};
@@ -123,6 +123,8 @@ pub(super) struct ExternalUse {
     permissions: Vec<(Arc<Access>, bool)>,
     system_roots: Option<Arc<str>>,
     host: Option<HostPolicy>,
+    /// The names of the external services that the sidecar may not call.
+    denied: Vec<String>,
     pub(super) problems: Vec<Problem>,
 }
 
@@ -132,9 +134,9 @@ impl ExternalUse {
         !self.permissions.is_empty()
     }
 
-    /// Returns the number of destinations that the sidecar may not connect to.
-    pub(super) fn denied(&self) -> usize {
-        self.permissions.iter().filter(|(_, is_allowed)| !is_allowed).count()
+    /// Returns a hash of the destinations that the sidecar may not connect to, or 0 if there are none.
+    pub(super) fn denied(&self) -> u64 {
+        if self.denied.is_empty() { 0 } else { fnv1a(self.denied.join(" ").bytes()) }
     }
 }
 
@@ -167,6 +169,9 @@ impl Sidecar<'_> {
         let mut cluster = if let Some((service, first)) = direct.zip(servers.first()) {
             let is_permitted = self.is_permitted(&first.access);
             used.permissions.push((first.access.clone(), is_permitted));
+            if !is_permitted {
+                used.denied.push(first.key.name().to_owned());
+            }
             used.system_roots.clone_from(&self.proxy.system_roots);
             used.host = Some(self.proxy.host);
             used.problems.extend(problems);

@@ -113,7 +113,7 @@ impl Sidecar<'_> {
         let mtls = (inbound.uses_mtls && self.mesh.mtls.takes_tls).then(|| {
             let access =
                 inbound.index.map_or_else(Access::allow_all, |_| std::mem::take(&mut plan.access));
-            Authorization::new(&self.mesh_name, self.mesh, Arc::new(access))
+            Authorization::new(&self.mesh_name, self.mesh, self.world.zone(), Arc::new(access))
         });
         let name = Arc::<str>::from(names::listener(true, inbound.address));
         let (logs, connection) =

@@ -42,12 +42,14 @@ pub(crate) use resources::{
 pub(crate) use whole::WholeProxy;
 
 use crate::cache::{Shared, Slot, WeakSet};
-use crate::proxy::{Problem, Proxy, ProxyKind};
+use crate::proxy::{Impact, Problem, Proxy, ProxyKind};
 use crate::world::{Endpoints, MeshWorld, Subset, World};
 use producers::ProducerUsage;
 
 /// Maximum number of a mesh's invalid policies that each of its proxies repeats as its own problems.
 const MAX_POLICY_PROBLEMS: usize = 32;
+/// Beyond this many problems, a plan keeps only the first of each resource.
+const MAX_DETAILED_PROBLEMS: usize = 256;
 
 /// The resources of a proxy of any type. It is empty if the proxy is unknown or has no address.
 #[derive(Debug, Default)]
@@ -78,6 +80,8 @@ pub(crate) struct ProxyPlan {
     pub(crate) whole: Option<Arc<WholeProxy>>,
     /// For patches, the tags of each inbound and outbound listener.
     pub(crate) listener_tags: Vec<(Address, Tags)>,
+    /// The resources that have a problem with this impact.
+    reported: BTreeSet<(Key, Impact)>,
     /// Two services claim the same SNI at an ingress.
     pub(crate) has_conflict: bool,
     /// Whether producer policies were skipped because of a quota.
@@ -100,7 +104,9 @@ pub(crate) struct PlanCache {
 
 impl ProxyPlan {
     pub(crate) fn report(&mut self, problem: Problem) {
-        if !self.problems.contains(&problem) {
+        let is_first = self.reported.insert((problem.key.clone(), problem.impact));
+        let has_room = self.problems.len() < MAX_DETAILED_PROBLEMS;
+        if is_first || has_room && !self.problems.contains(&problem) {
             self.problems.push(problem);
         }
     }

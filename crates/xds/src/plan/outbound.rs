@@ -253,28 +253,42 @@ impl Sidecar<'_> {
     /// Returns the plan for a destination, without the producer policies of those accounts that have
     /// used up their share of this proxy's memory.
     fn outbound_within_quotas(&mut self, destination: &Destination) -> Arc<Outbound> {
-        let mut excluded = Vec::new();
-        loop {
+        let mut excluded = self.producer_usage.exhausted();
+        let outbound = loop {
             let outbound = self.outbound_without(destination, &excluded);
-            let costs = &outbound.producer_costs;
-            let Err(over) = self.producer_usage.charge(self.world, destination, costs) else {
-                return outbound;
+            match self.producer_usage.charge(self.world, destination, &outbound.producer_costs) {
+                Ok(()) => break outbound,
+                Err(account) => excluded.push(account),
+            }
+        };
+
+        if !excluded.is_empty() {
+            self.plan.exceeds_quota = true;
+            let backends = outbound.inputs.backends.iter().map(|(service, _)| service);
+            for service in BTreeSet::from_iter(backends.chain([&destination.service])) {
+                self.report_excluded(service, &excluded);
+            }
+        }
+        outbound
+    }
+
+    /// Reports the producer policies for `service` that belong to the `excluded` accounts.
+    fn report_excluded(&mut self, service: &str, excluded: &[Account]) {
+        let selection = self.policies.outbound(service, self.mesh);
+        let mut problems = BTreeSet::new();
+        for policy in selection.policies() {
+            let accounts = producers::accounts(policy, self.world.zone());
+            let Some(account) = accounts.iter().find(|account| excluded.contains(account)) else {
+                continue;
             };
 
-            let backends = outbound.inputs.backends.iter().map(|(_, selection)| selection);
-            let selections = backends.chain([&outbound.inputs.selection]);
-            let mut skipped = BTreeSet::new();
-            for policy in selections.flat_map(Selection::policies) {
-                if producers::accounts(policy, self.world.zone()).contains(&over.account) {
-                    skipped.insert(policy_key(&self.mesh_name, policy.name()));
-                }
-            }
-            for key in skipped {
-                self.plan.report(Problem::skipped(&key, over.message(&destination.service)));
-            }
+            let reason = producers::over_quota(self.world, account);
+            let message = format!("not applied to traffic to {service:?}, because {reason}");
+            problems.insert(Problem::skipped(&policy_key(&self.mesh_name, policy.name()), message));
+        }
 
-            self.plan.exceeds_quota = true;
-            excluded.push(over.account);
+        for problem in problems {
+            self.plan.report(problem);
         }
     }
 

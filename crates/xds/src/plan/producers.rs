@@ -18,7 +18,12 @@ const EXPANSION: u64 = 32;
 /// Each route and cluster has the settings as a message and as an object.
 const COPY_EXPANSION: u64 = 2;
 const ROUTE_BYTES: u64 = 4 << 10;
+const LISTENER_BYTES: u64 = 10 << 10;
 pub(super) const CLUSTER_BYTES: u64 = 64 << 10;
+
+/// How many outbounds of an account may exceed its quota before the rest are no longer tried. Their plans
+/// are discarded, so each proxy computes them again.
+const MAX_FAILURES: usize = 4;
 
 /// What the producer policies of one outbound cost, in bytes by account.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,20 +49,20 @@ impl ProducerCosts {
     ) {
         let routes = size.routes as u64;
         for producer in producers {
-            let bytes = producer.bytes * EXPANSION;
+            let bytes = producer.bytes * EXPANSION + producer.regex_bytes;
             if producer.policy.name().kind == "MeshAccessLog" {
                 add(&mut self.per_listener, accounts(producer.policy, zone), bytes);
             } else if producer.is_route {
                 add(&mut self.shared, accounts(producer.policy, zone), bytes);
             } else {
-                let copies = producer.bytes * COPY_EXPANSION * routes;
+                let copies = (producer.bytes * COPY_EXPANSION + producer.regex_bytes) * routes;
                 add(&mut self.shared, accounts(producer.policy, zone), bytes + copies);
             }
         }
 
         // The first cluster exists without any route.
         let added = size.clusters.iter().skip(1);
-        let clusters: u64 = added.map(|plan| CLUSTER_BYTES + plan.balancer.table_bytes()).sum();
+        let clusters: u64 = added.map(|plan| CLUSTER_BYTES + plan.balancer.min_table_bytes()).sum();
         let routers = producers.iter().filter(|producer| producer.is_route);
         let routers = routers.flat_map(|producer| accounts(producer.policy, zone));
         add(&mut self.shared, BTreeSet::from_iter(routers), routes * ROUTE_BYTES + clusters);
@@ -115,36 +120,62 @@ pub(super) struct ProducerUsage {
     bytes: BTreeMap<Account, u64>,
     /// The destinations whose shared costs are included.
     charged: BTreeSet<Destination>,
+    /// The number of outbounds that did not fit.
+    failures: BTreeMap<Account, usize>,
 }
 
-/// An account that cannot pay for an outbound.
-pub(super) struct OverQuota {
-    pub(super) account: Account,
-    limit: u64,
+fn limit(world: &World, account: &Account) -> u64 {
+    world.quotas().limit(account.scope, &account.name, Metric::ProxyMemory).unwrap_or(u64::MAX)
 }
 
-impl OverQuota {
-    pub(super) fn message(&self, service: &str) -> String {
-        let Self { account, limit } = self;
-        format!(
-            "not applied to traffic to {service:?}, because the producer policies of {account} \
-             would take more than {limit} bytes in one proxy: simplify them, or else {}",
-            quota_remedy(account.scope, &account.name, Metric::ProxyMemory)
-        )
-    }
+/// Explains why something of `account` is left out of a proxy's configuration.
+pub(super) fn over_quota(world: &World, account: &Account) -> String {
+    format!(
+        "the producer policies and headless Services of {account} would take more than {} bytes in \
+         one proxy: simplify them, or else {}",
+        limit(world, account),
+        quota_remedy(account.scope, &account.name, Metric::ProxyMemory)
+    )
 }
 
 impl ProducerUsage {
+    /// Returns the accounts whose policies are no longer tried.
+    pub(super) fn exhausted(&self) -> Vec<Account> {
+        let exhausted = self.failures.iter().filter(|(account, count)| match account.scope {
+            QuotaScope::Zone => **count >= MAX_FAILURES * MAX_FAILURES,
+            _ => **count >= MAX_FAILURES,
+        });
+        exhausted.map(|(account, _)| account.clone()).collect()
+    }
+
+    /// Adds the listeners for the pods of a headless Service. Returns false, and adds nothing, if they
+    /// do not fit.
+    pub(super) fn charge_listeners(
+        &mut self,
+        world: &World,
+        account: &Account,
+        count: usize,
+    ) -> bool {
+        let used = self.bytes.entry(account.clone()).or_default();
+        let total = *used + count as u64 * LISTENER_BYTES;
+        if total > limit(world, account) {
+            return false;
+        }
+
+        *used = total;
+        true
+    }
+
     /// Adds the costs of one listener for `destination`.
     ///
     /// # Errors
-    /// Fails, and adds nothing, if an account would exceed its quota.
+    /// Returns an account that would exceed its quota, and adds nothing.
     pub(super) fn charge(
         &mut self,
         world: &World,
         destination: &Destination,
         costs: &ProducerCosts,
-    ) -> Result<(), OverQuota> {
+    ) -> Result<(), Account> {
         if costs.is_empty() {
             return Ok(());
         }
@@ -156,10 +187,16 @@ impl ProducerUsage {
             }
         }
         for (account, bytes) in &added {
-            let limit = world.quotas().limit(account.scope, &account.name, Metric::ProxyMemory);
-            let limit = limit.unwrap_or(u64::MAX);
-            if self.bytes.get(account).unwrap_or(&0) + bytes > limit {
-                return Err(OverQuota { account: account.clone(), limit });
+            if self.bytes.get(account).unwrap_or(&0) + bytes > limit(world, account) {
+                // A zone can invent namespaces, so the failure also counts for the zone.
+                let payers = added.keys().filter(|payer| {
+                    *payer == account
+                        || payer.scope == QuotaScope::Zone && payer.owner == account.owner
+                });
+                for payer in payers {
+                    *self.failures.entry(payer.clone()).or_default() += 1;
+                }
+                return Err(account.clone());
             }
         }
 

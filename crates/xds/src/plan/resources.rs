@@ -35,8 +35,8 @@ pub(crate) struct ListenerPlan {
     pub(crate) connection_limit: Option<Rate>,
     /// Whether it only gets connections from a [`Handler::Redirected`], and binds no port.
     pub(crate) is_virtual: bool,
-    /// For an outbound, the number of external destinations that the sidecar may not connect to.
-    pub(crate) denied_servers: usize,
+    /// For an outbound, a hash of the external destinations that the sidecar may not connect to, or 0.
+    pub(crate) denied_servers: u64,
     pub(crate) handler: Handler,
 }
 
@@ -73,8 +73,8 @@ pub(crate) struct Authorization {
 }
 
 impl Authorization {
-    pub(super) fn new(name: &Arc<str>, mesh: &MeshWorld, access: Arc<Access>) -> Self {
-        Self { mesh: name.clone(), access, trust_domains: mesh.foreign_trust_domains(name) }
+    pub(super) fn new(name: &Arc<str>, mesh: &MeshWorld, zone: &str, access: Arc<Access>) -> Self {
+        Self { mesh: name.clone(), access, trust_domains: mesh.foreign_trust_domains(name, zone) }
     }
 }
 

@@ -7,15 +7,17 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use higuma_model::spec::{Redirect, TransparentProxying};
+use higuma_model::{Account, Owner, QuotaScope};
 use higuma_policy::plan::{ClusterSettings, ConnectionSettings, Limit, Passthrough};
-use higuma_policy::{ANY_SERVICE, Destination, Tags};
+use higuma_policy::{ANY_SERVICE, Destination, NAMESPACE_LABEL, Tags};
 
 use super::outbound::VIP_PORT;
 use super::{
     Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HostnamePlan, ListenerPlan,
-    Refusal, Sidecar, Unmatched, UpstreamTls,
+    Refusal, Sidecar, Unmatched, UpstreamTls, producers,
 };
 use crate::cache::Shared;
+use crate::proxy::Problem;
 use crate::world::{Service, VipClaim};
 
 impl Sidecar<'_> {
@@ -124,7 +126,9 @@ impl Sidecar<'_> {
         let servers = servers.filter(|address| !address.ip().is_loopback()).map(Some);
         for address in self.world.cluster_addresses(service).chain(servers) {
             let Some(address) = address.map(|address| (address.ip(), address.port())) else {
-                self.mesh.service(service).inspect(|service| self.add_direct_access(service));
+                if let Some(service) = self.mesh.service(service) {
+                    self.add_headless(service);
+                }
                 self.plan.direct_access.push(service.clone());
                 continue;
             };
@@ -137,6 +141,33 @@ impl Sidecar<'_> {
 
     fn add_hostname(&mut self, hostname: &HostnamePlan) {
         self.plan.hostnames.push(self.world.cache().hostnames.intern(hostname));
+    }
+
+    /// Adds the pods of a headless Service. In the proxies of other namespaces, its own pays for them.
+    fn add_headless(&mut self, service: &Service) {
+        let instances = &service.members.instances;
+        let Some((pod, _)) = instances.keys().next() else { return };
+        let client = self.mesh.proxy(self.world.zone(), &self.proxy.key, self.dataplane);
+        let own_namespace = client.labels.get(NAMESPACE_LABEL);
+
+        if let Some(namespace) = Destination::namespace_of(&service.name)
+            && own_namespace.is_none_or(|own| own != namespace)
+        {
+            let account = Account {
+                owner: Owner::zone(self.world.zone()),
+                scope: QuotaScope::Namespace,
+                name: namespace.into(),
+            };
+            if !self.producer_usage.charge_listeners(self.world, &account, instances.len()) {
+                let message = format!(
+                    "other namespaces cannot call {:?} at its pods' addresses, because {}",
+                    service.name,
+                    producers::over_quota(self.world, &account)
+                );
+                return self.plan.report(Problem::skipped(pod, message));
+            }
+        }
+        self.add_direct_access(service);
     }
 
     /// Adds a listener for each instance of a service in this zone, which connects only to it.

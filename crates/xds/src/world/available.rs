@@ -1,10 +1,10 @@
 //! The available services that this zone publishes through its ingresses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_model::spec::{AvailableService, SERVICE_TAG, Tags, ZONE_TAG};
-use higuma_model::{MAX_AVAILABLE_SERVICES_BYTES, fair_order};
+use higuma_model::{MAX_AVAILABLE_SERVICES_BYTES, Metric, QuotaScope, fair_order};
 use higuma_policy::services::ServiceId;
 
 use super::affected::ServiceKey;
@@ -102,10 +102,16 @@ fn count_fitting<'a>(
     world: &World,
     sets: impl Iterator<Item = &'a (Arc<str>, Arc<Tags>)>,
 ) -> usize {
+    // The global admits one ingress at a time, while the others still have the previous list.
+    let quota = world.quotas().limit(QuotaScope::Zone, &world.zone, Metric::Services);
+    let max_services = quota.unwrap_or(u64::MAX).div_ceil(2);
+
     let mut bytes = 0;
-    let fits = |(mesh, tags): &&(Arc<str>, Arc<Tags>)| {
+    let mut services = BTreeSet::new();
+    let fits = |&(mesh, tags): &&'a (Arc<str>, Arc<Tags>)| {
         bytes += size(world, mesh, tags);
-        bytes <= MAX_AVAILABLE_SERVICES_BYTES
+        services.insert((mesh, tags.get(SERVICE_TAG)));
+        bytes <= MAX_AVAILABLE_SERVICES_BYTES && services.len() as u64 <= max_services
     };
     sets.take(MAX_TAG_SETS).take_while(fits).count()
 }

@@ -92,16 +92,19 @@ impl MeshWorld {
     }
 
     /// Returns the trust domains of the MeshTrusts that are in effect in the mesh `name`.
-    pub(crate) fn foreign_trust_domains(&self, name: &str) -> BTreeSet<String> {
+    pub(crate) fn foreign_trust_domains(&self, name: &str, zone: &str) -> BTreeSet<String> {
         let domains = self.trusts.values();
-        domains.filter(|it| !self.identities.is_own_trust_domain(name, it)).cloned().collect()
+        domains
+            .filter(|domain| !self.identities.is_own_trust_domain(name, zone, domain))
+            .cloned()
+            .collect()
     }
 
     /// Returns the problems of the MeshTrusts that claim a trust domain of the mesh itself.
-    pub(super) fn skipped_trusts(&self) -> impl Iterator<Item = Problem> {
+    pub(super) fn skipped_trusts(&self, zone: &str) -> impl Iterator<Item = Problem> {
         let skipped = self.trusts.iter();
-        let skipped =
-            skipped.filter(|(key, domain)| self.identities.is_own_trust_domain(key.mesh(), domain));
+        let skipped = skipped
+            .filter(|(key, domain)| self.identities.is_own_trust_domain(key.mesh(), zone, domain));
         skipped.map(|(key, domain)| {
             Problem::skipped(key, format!("ignored: {domain} is a trust domain of the mesh itself"))
         })
@@ -213,7 +216,10 @@ impl Services for MeshWorld {
         self.services.get(service).is_some_and(|service| {
             let homes = service.facts.namespaces.iter();
             let mut local = homes.filter(|home| home.1 == service.settings.zone).peekable();
-            local.peek().is_some() && local.all(|home| home.0 != namespace)
+
+            // External servers belong to no namespace.
+            !service.facts.externals.is_empty()
+                || local.peek().is_some() && local.all(|home| home.0 != namespace)
         })
     }
 

@@ -194,7 +194,7 @@ impl World {
     /// Returns the problems of the resources that are skipped for every proxy.
     pub fn skipped(&self) -> impl Iterator<Item = Problem> {
         let invalid = self.problems().filter(|problem| problem.impact == Impact::Skipped).cloned();
-        invalid.chain(self.meshes.values().flat_map(MeshWorld::skipped_trusts))
+        invalid.chain(self.meshes.values().flat_map(|mesh| mesh.skipped_trusts(&self.zone)))
     }
 
     /// Returns a mesh's mTLS state. Proxies that accept or send mTLS need an

@@ -12,7 +12,7 @@ use higuma_policy::plan::{Access, Caller, Client};
 use higuma_policy::services::{ServiceId, ServiceRef};
 use higuma_policy::{
     ANY_SERVICE, BackendName, Context, Destination, Inbound, Labels, NAMESPACE_LABEL, Policy,
-    Protocol, Proxy, Report, Selection,
+    Proxy, Report, Selection,
 };
 
 use super::affected::{Affected, ServiceKey};
@@ -176,13 +176,14 @@ impl MeshWorld {
 
     pub(super) fn access(&self, service: &str, selection: &Selection) -> Access {
         let cx = Context { mesh: &self.context, services: self };
-        selection.inbound(service, Protocol::Tcp, cx, &mut Report::default()).access
+        selection.access(service, cx, &mut Report::default())
     }
 
     fn scoping_access(&self, service: &str, selection: &Selection) -> Access {
-        match is_used_for_scoping(selection) {
-            true => self.access(service, selection),
-            false => Access::allow_all(),
+        if is_used_for_scoping(selection) {
+            self.access(service, selection)
+        } else {
+            Access::allow_all()
         }
     }
 
@@ -267,11 +268,13 @@ impl MeshWorld {
         selections.dedup();
         let of_instances =
             selections.iter().map(|selection| self.scoping_access(service, selection));
-        let of_externals =
-            externals.iter().map(|external| match is_used_for_scoping(&external.selection) {
-                true => Access::clone(&external.access),
-                false => Access::allow_all(),
-            });
+        let of_externals = externals.iter().map(|external| {
+            if is_used_for_scoping(&external.selection) {
+                Access::clone(&external.access)
+            } else {
+                Access::allow_all()
+            }
+        });
         for access in of_instances.chain(of_externals) {
             if !callers.access.contains(&access) {
                 let allowed = access.allowed().into_iter();

@@ -11,6 +11,8 @@ mod certificates;
 #[cfg(test)]
 mod connections;
 #[cfg(test)]
+mod costs;
+#[cfg(test)]
 mod envoy;
 #[cfg(test)]
 mod goldens;

@@ -4,6 +4,7 @@
 //! decides which budget pays for it: `authn` decides what the client may do.
 
 mod caller;
+mod planning;
 mod requests;
 mod storage;
 
@@ -46,6 +47,7 @@ pub(crate) struct Limits {
     streams: Budget,
     memory: Budget,
     storage: storage::Ledger,
+    pub(crate) planners: planning::Planners,
 }
 
 impl Limits {
@@ -55,6 +57,7 @@ impl Limits {
             streams: Budget::new(streams),
             memory: Budget::new(MEMORY_BYTES),
             storage: storage::Ledger::default(),
+            planners: planning::Planners::new(),
         }
     }
 }

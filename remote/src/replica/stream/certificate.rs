@@ -11,11 +11,11 @@ use crate::zone::now;
 
 impl ProxyStream {
     /// Renews a certificate that is due, and updates the clock skew warning. An error closes the stream.
-    pub(super) fn renew(&mut self) -> Result<(), Status> {
+    pub(super) async fn renew(&mut self) -> Result<(), Status> {
         let due =
             self.credentials.iter().any(|(_, credential)| credential.is_due(self.conditions()));
         if due || self.withheld || self.skew != self.current_skew() {
-            self.generate();
+            self.in_turn(Self::generate).await;
         }
         // The proxy's clock may have been set since it was read. A new stream brings a new reading.
         let stale = self.connection.clock().filter(|clock| clock.is_stale());

@@ -300,3 +300,15 @@ async fn revocation_closes_open_connections() -> Result<()> {
     assert_closes(&lab, "partner", apply(&lab, &permission, "--yes").ok()).await?;
     lab.finish()
 }
+
+#[tokio::test]
+async fn replacing_signing_keys_closes_open_connections() -> Result<()> {
+    let web = Workload::new("web").upstream("db");
+    let db = Workload::new("db").tag("kuma.io/protocol", "tcp");
+    let topology = Topology::new().zone("east", 1).manifests(&[MTLS_MESH, ALLOW_ALL]);
+    let lab = Lab::loopback(topology.workload("east", web).workload("east", db)).await?;
+
+    let replacement = lab.cli("token replace-keys --dataplanes-of default");
+    assert_closes(&lab, "db", replacement.ok()).await?;
+    lab.finish()
+}

@@ -31,9 +31,8 @@ pub(super) async fn show(client: &Client, args: &InspectArgs) -> Result<(), Fail
 }
 
 fn row(quota: &QuotaUsage) -> Vec<String> {
-    let amount = |amount: u64| match quota.is_bytes {
-        true => BinaryBytes(amount).to_string(),
-        false => amount.to_string(),
+    let amount = |amount: u64| {
+        if quota.is_bytes { BinaryBytes(amount).to_string() } else { amount.to_string() }
     };
     let name = if quota.name.is_empty() { "-" } else { &quota.name };
     let percent = quota.used.saturating_mul(100) / quota.limit.max(1);

@@ -219,10 +219,15 @@ fn trust_cannot_claim_a_domain_of_its_own_mesh() {
     let identity = json!({"selector": {"dataplane": {}}, "provider": provider});
     store(&mut state, &resource("MeshIdentity", identity));
 
-    for domain in ["default", "default.east.mesh.local", "default.west.mesh.local"] {
+    for domain in ["default", "default.east.mesh.local"] {
         let rejection = put_as(&state, Principal::Administrator, &trust(domain)).unwrap_err();
         assert_eq!(invalid(rejection)[0].0, "spec.trustDomain", "{domain}");
     }
+
+    // Only an administrator knows that this will not be a zone of the mesh.
+    let similar = trust("default.west.mesh.local");
+    invalid(put_as(&state, Principal::User(Capabilities::ALL), &similar).unwrap_err());
+    put_as(&state, Principal::Administrator, &similar).unwrap();
 }
 
 #[test]

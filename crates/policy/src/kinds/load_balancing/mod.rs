@@ -21,7 +21,7 @@ use locality::LocalityAwareness;
 
 /// Envoy's defaults.
 const MIN_RING_SIZE: u64 = 1024;
-const MAX_RING_SIZE: u64 = 8 << 20;
+const MAX_RING_SIZE: u64 = LoadBalancer::DEFAULT_MAX_RING_SIZE;
 /// In a producer policy, the default maximum size of a ring as a multiple of its minimum. Envoy
 /// grows a ring to its maximum if the weights of the instances differ enough.
 const PRODUCER_RING_GROWTH: u64 = 4;

@@ -1,0 +1,47 @@
+//! YAML that is embedded in a field or an annotation.
+
+use serde_json::Value;
+
+use crate::violation::excerpt;
+
+/// How many times longer aliases can make the scalars of a text.
+const MAX_EXPANSION: usize = 4;
+/// Allowance for the implicit nodes of a very short text.
+const MIN_BUDGET: usize = 16;
+
+/// Parses `text` with time and memory that are proportional to its length.
+///
+/// # Errors
+/// Returns the reason, to follow a field's name, if the text is invalid or its aliases expand too much.
+pub fn parse_yaml(text: &str) -> Result<Value, String> {
+    let length = text.len().max(MIN_BUDGET);
+    let options = serde_saphyr::options! {
+        strict_booleans: true,
+        budget: serde_saphyr::budget! {
+            max_nodes: length,
+            max_total_scalar_bytes: MAX_EXPANSION * length,
+        },
+    };
+
+    let value = serde_saphyr::from_str_with_options(text, options);
+    value.map_err(|error| format!("is not valid YAML: {}", excerpt(&error.to_string())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn aliases_cannot_multiply_a_text() {
+        assert_eq!(parse_yaml("{a: &x {b: c}, d: *x}").unwrap()["d"]["b"], "c");
+
+        for (leaf, levels) in [("a".repeat(1000), 1), ("[]".to_owned(), 4)] {
+            let mut lines = vec![format!("a0: &a0 {leaf}")];
+            for level in 1..=levels {
+                let aliases = vec![format!("*a{}", level - 1); 8].join(", ");
+                lines.push(format!("a{level}: &a{level} [{aliases}]"));
+            }
+            assert!(parse_yaml(&lines.join("\n")).is_err(), "{levels} levels");
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! A limit on the concurrent work of each client.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// A queue for each client. Unlike a [`Budget`](crate::Budget), it makes a client wait instead of fail.
+#[derive(Debug)]
+pub struct Turns {
+    per_client: usize,
+    queues: Mutex<HashMap<String, Weak<Semaphore>>>,
+}
+
+impl Turns {
+    /// Lets each client have `per_client` turns at a time.
+    pub fn new(per_client: usize) -> Self {
+        Self { per_client, queues: Mutex::default() }
+    }
+
+    /// Waits for a turn, which lasts until the result is dropped.
+    pub async fn acquire(&self, client: &str) -> OwnedSemaphorePermit {
+        self.queue(client).acquire_owned().await.expect("invariant: a queue is never closed")
+    }
+
+    fn queue(&self, client: &str) -> Arc<Semaphore> {
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(queue) = queues.get(client).and_then(Weak::upgrade) {
+            return queue;
+        }
+
+        queues.retain(|_, queue| queue.strong_count() > 0);
+        let queue = Arc::new(Semaphore::new(self.per_client));
+        queues.insert(client.to_owned(), Arc::downgrade(&queue));
+        queue
+    }
+}

@@ -1,0 +1,164 @@
+//! Small documents that would expand to a lot of work or memory.
+
+use std::collections::BTreeSet;
+
+use higuma_model::{Key, Kind, Loopback};
+use higuma_xds::{Impact, Proxy, ProxyConfig, ResourceType, World};
+use serde_json::{Value, json};
+
+use crate::cases;
+
+const SERVICE: &str = "api_evil_svc_80";
+
+const MESH: &str = "
+type: Mesh
+name: default
+---
+type: Dataplane
+mesh: default
+name: web
+labels: {k8s.kuma.io/namespace: shop}
+networking:
+  address: 10.0.0.1
+  inbound: [{port: 80, tags: {kuma.io/service: web, kuma.io/protocol: http}}]
+  outbound: [{port: 9000, tags: {kuma.io/service: api_evil_svc_80}}]
+  transparentProxying: {redirectPortInbound: 15006, redirectPortOutbound: 15001}
+";
+
+/// Configures `web`, which calls a service of the namespace `evil`.
+fn configure(documents: impl IntoIterator<Item = Value>) -> ProxyConfig {
+    let mut manifests = vec![MESH.to_owned(), pod(0).to_string()];
+    manifests.extend(documents.into_iter().map(|document| document.to_string()));
+    let snapshot = cases::snapshot(&cases::resources(&manifests.join("\n---\n")));
+
+    let world = World::new(cases::ZONE, Loopback::Denied, &snapshot);
+    assert_eq!(world.problems().next(), None);
+    let proxy = Proxy::new(Key::new(Kind::Dataplane, "default", "web"), cases::ZONE.into());
+    higuma_xds::configure(&world, &proxy, cases::identity())
+}
+
+fn skipped(configured: &ProxyConfig) -> Vec<&str> {
+    let skipped = configured.problems.iter().filter(|problem| problem.impact == Impact::Skipped);
+    Vec::from_iter(BTreeSet::from_iter(skipped.map(|problem| problem.key.name())))
+}
+
+fn pod(number: usize) -> Value {
+    let tags = json!({"kuma.io/service": SERVICE, "kuma.io/protocol": "http"});
+    let address = format!("10.1.{}.{}", number / 250, 1 + number % 250);
+    let networking = json!({"address": address, "inbound": [{"port": 80, "tags": tags}]});
+    json!({"type": "Dataplane", "mesh": "default", "name": format!("api-{number}"), "networking": networking})
+}
+
+fn policy(kind: &str, name: &str, spec: Value) -> Value {
+    json!({"type": kind, "mesh": "default", "name": name, "spec": spec})
+}
+
+fn in_namespace(namespace: &str, mut policy: Value) -> Value {
+    policy["labels"] = json!({"k8s.kuma.io/namespace": namespace});
+    policy
+}
+
+fn producer_route(rules: impl IntoIterator<Item = Value>) -> Value {
+    let target = json!({"kind": "MeshService", "name": SERVICE});
+    let spec = json!({"to": [{"targetRef": target, "rules": Value::from_iter(rules)}]});
+    in_namespace("evil", policy("MeshHTTPRoute", "route", spec))
+}
+
+fn rule(match_type: &str, path: &str) -> Value {
+    json!({"matches": [{"path": {"type": match_type, "value": path}}], "default": {}})
+}
+
+#[test]
+fn producer_pays_for_its_compiled_patterns() {
+    let route = |pattern: &str| {
+        producer_route(
+            (0..100).map(|number| rule("RegularExpression", &format!("/{number}/{pattern}"))),
+        )
+    };
+    assert_eq!(skipped(&configure([route("[0-9a-f]{32}")])), [""; 0]);
+    assert_eq!(skipped(&configure([route(r"\w{1,1000}")])), ["route"]);
+}
+
+#[test]
+fn canary_route_fits_beside_a_default_hash_ring() {
+    let backend = |version: &str| json!({"kind": "MeshServiceSubset", "name": SERVICE, "tags": {"version": version}});
+    let mut canary = rule("PathPrefix", "/");
+    canary["default"]["backendRefs"] = json!([backend("v1"), backend("v2")]);
+
+    let to =
+        json!({"targetRef": {"kind": "Mesh"}, "default": {"loadBalancer": {"type": "RingHash"}}});
+    let ring = policy("MeshLoadBalancingStrategy", "ring", json!({"to": [to]}));
+    assert_eq!(skipped(&configure([ring, producer_route([canary])])), [""; 0]);
+}
+
+#[test]
+fn items_cannot_be_multiplied_by_routes() {
+    let route = producer_route((0..256).map(|number| rule("Exact", &format!("/{number}"))));
+    let timeouts = |name: &str, items: usize| {
+        let to =
+            json!({"targetRef": {"kind": "Mesh"}, "default": {"http": {"requestTimeout": "1s"}}});
+        policy("MeshTimeout", name, json!({"to": vec![to; items]}))
+    };
+
+    let large = in_namespace("shop", timeouts("large", 2000));
+    assert_eq!(skipped(&configure([route, large, timeouts("small", 1)])), ["large"]);
+}
+
+#[test]
+fn clients_cannot_be_multiplied_by_each_other() {
+    let timeouts = (0..8).map(|file| {
+        let rules = (0..32).map(|rule| {
+            let id = |client| format!("spiffe://default/{file}-{rule}-{client}");
+            let matches = (0..32).map(|client| json!({"spiffeID": {"type": "Exact", "value": id(client)}}));
+            json!({"matches": Value::from_iter(matches), "default": {"http": {"requestTimeout": "1s"}}})
+        });
+        let spec = json!({"rules": Value::from_iter(rules)});
+        in_namespace("shop", policy("MeshTimeout", &format!("clients-{file}"), spec))
+    });
+
+    let problems = configure(timeouts).problems;
+    assert!(problems.iter().any(|problem| problem.message.contains("steps to evaluate")));
+}
+
+#[test]
+fn namespace_pays_for_the_pods_of_its_headless_services() {
+    let headless = |pods: usize| {
+        let ports = json!([{"port": 80, "service": SERVICE}]);
+        let service = json!({"type": "ClusterService", "name": "api.evil", "ports": ports});
+        configure((1..pods).map(pod).chain([service]))
+    };
+    let listeners =
+        |configured: &ProxyConfig| configured.config.resources(ResourceType::Listener).len();
+    assert!(listeners(&headless(500)) > 500);
+
+    let large = headless(1000);
+    assert!(listeners(&large) < 10);
+    assert_eq!(skipped(&large), ["api-0"]);
+}
+
+#[test]
+fn patches_cannot_be_multiplied_by_resources() {
+    let patch = |name: &str, changes: Vec<Value>| {
+        let changes =
+            Value::from_iter(changes.into_iter().map(|change| json!({"cluster": change})));
+        policy("MeshProxyPatch", name, json!({"default": {"appendModifications": changes}}))
+    };
+
+    let metadata = json!({"filterMetadata": {"a": {"text": "a".repeat(1000)}}});
+    let mut operations = vec![json!({"op": "add", "path": "/metadata", "value": metadata})];
+    for number in 0..11 {
+        let from = "/metadata/filterMetadata/a";
+        operations.push(json!({"op": "copy", "from": from, "path": format!("{from}/{number}")}));
+    }
+    let add = |number| json!({"operation": "Add", "value": format!("name: added-{number}")});
+    let mut changes = Vec::from_iter((0..50).map(add));
+    changes.push(json!({"operation": "Patch", "jsonPatches": operations}));
+
+    let small = json!({"operation": "Patch", "match": {"origin": "outbound"}, "value": "connectTimeout: 1s"});
+    let configured = configure([patch("large", changes), patch("small", vec![small])]);
+
+    let clusters = configured.config.resources(ResourceType::Cluster).values();
+    let bytes: usize = clusters.map(|cluster| cluster.any().value.len()).sum();
+    assert!(bytes < 40 << 20, "{bytes} bytes");
+    assert_eq!(skipped(&configured), ["large"]);
+}
