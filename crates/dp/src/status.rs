@@ -2,6 +2,7 @@
 //! `/metrics` and the log.
 
 use std::convert::Infallible;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -9,15 +10,18 @@ use higuma_serve::{Metrics, Readiness};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
-use crate::ControlPlane;
 use crate::expiry::{self, Expiry, Kind};
+use crate::{ControlPlane, lock};
 
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The zone's reason for rejecting a revoked token or client certificate. Both share its status code with
 /// expired ones, which must not stop traffic.
 const TOKEN_REVOKED: &str = "the token is revoked";
+/// The time to load a replacement that was written just before the revocation.
+const REVOCATION_GRACE: Duration = Duration::from_secs(5);
 
 /// Keys in the response of `/ready`.
 const CONTROL_PLANE: &str = "control plane";
@@ -46,12 +50,22 @@ pub(crate) struct Status {
     pub(crate) certificates: watch::Sender<Vec<Expiry>>,
     pub(crate) envoy_ready: watch::Sender<bool>,
     has_connected: AtomicBool,
+    /// The first rejection because of a revocation, until a replica accepts the proxy again.
+    revoked_since: Mutex<Option<Instant>>,
 }
 
 impl Status {
     /// Updates the link. A rejection persists until a replica accepts the proxy again.
     pub(crate) fn set(&self, next: Link) {
         self.has_connected.fetch_or(matches!(next, Link::Connected { .. }), Relaxed);
+        match &next {
+            Link::Rejected(reason) if reason.contains(TOKEN_REVOKED) => {
+                lock(&self.revoked_since).get_or_insert_with(Instant::now);
+            }
+            Link::Connected { .. } => *lock(&self.revoked_since) = None,
+            _ => {}
+        }
+
         self.link.send_if_modified(|link| {
             if *link == next
                 || matches!((&*link, &next), (Link::Rejected(_), Link::Disconnected(_)))
@@ -77,7 +91,7 @@ impl Status {
 
     /// Returns whether the zone rejects the proxy because an administrator has revoked its credential.
     pub(crate) fn is_revoked(&self) -> bool {
-        matches!(&*self.link.borrow(), Link::Rejected(reason) if reason.contains(TOKEN_REVOKED))
+        lock(&self.revoked_since).is_some_and(|since| since.elapsed() >= REVOCATION_GRACE)
     }
 
     /// Returns the address of the replica that serves the ADS stream.

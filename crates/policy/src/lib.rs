@@ -38,7 +38,7 @@ pub use capability::{Capabilities, Capability};
 pub use destination::{ANY_SERVICE, Destination, Protocol};
 pub use duration::GoDuration;
 pub use evaluate::{
-    Context, Effective, MeshContext, Note, Place, Policies, ProducerItems, Report, Selection,
+    ChargedItems, Context, Effective, MeshContext, Note, Place, Policies, Report, Selection,
     Selector, Services, Severity,
 };
 pub use kind::{ParsedSpec, PolicyKind, SpecSource};

@@ -56,6 +56,9 @@ pub(crate) struct Order {
     pub(crate) has_named_dataplane: bool,
 }
 
+/// The size up to which a policy can be repeated for every destination of its owner's own proxies.
+pub(crate) const UNCHARGED_BYTES: usize = 8 << 10;
+
 /// A parsed and validated policy.
 #[derive(Debug)]
 pub struct Policy {
@@ -162,6 +165,11 @@ impl Policy {
     /// Returns the size of its spec in JSON.
     pub(crate) fn bytes(&self) -> usize {
         self.spec.len()
+    }
+
+    /// Returns whether the memory that it takes in a proxy counts toward a quota.
+    pub fn is_charged(&self) -> bool {
+        self.role == PolicyRole::Producer || self.bytes() > UNCHARGED_BYTES
     }
 
     pub fn role(&self) -> PolicyRole {

@@ -8,16 +8,27 @@ use crate::Labels;
 use crate::capability::Requirement;
 use crate::duration::parse_go;
 use crate::kind::items;
+use crate::plan::HealthCheck;
 use crate::schema::log_format;
 use crate::violation::Violation;
 
 /// Each can expand to 60 KiB of headers, in every request of a client.
 const MAX_PRODUCER_OPERATORS: usize = 32;
 
-/// The fields of a `to` item that make a client work at intervals, even if it never calls the service.
-const TIMERS: [&str; 3] =
-    ["default.interval", "default.noTrafficInterval", "default.outlierDetection.interval"];
-const MIN_PRODUCER_INTERVAL: Duration = Duration::from_secs(1);
+/// The durations in a `to` item that make a client work or wait, even if it never calls the service.
+const TIMERS: [(&str, TimerLimit); 5] = [
+    ("default.interval", MIN_INTERVAL),
+    ("default.noTrafficInterval", MIN_INTERVAL),
+    ("default.outlierDetection.interval", MIN_INTERVAL),
+    ("default.timeout", TimerLimit::AtMost(HealthCheck::MAX_SHARED_TIMEOUT)),
+    ("default.initialJitter", TimerLimit::AtMost(HealthCheck::MAX_SHARED_INITIAL_JITTER)),
+];
+const MIN_INTERVAL: TimerLimit = TimerLimit::AtLeast(Duration::from_secs(1));
+
+enum TimerLimit {
+    AtLeast(Duration),
+    AtMost(Duration),
+}
 
 /// The label, or inbound tag, that holds a resource's Kubernetes namespace.
 pub const NAMESPACE_LABEL: &str = "k8s.kuma.io/namespace";
@@ -124,11 +135,7 @@ impl PolicyRole {
             return Err(Violation::new("to", reason));
         }
 
-        if let Some(field) = find_short_interval(spec) {
-            let reason = "must be at least 1s in a producer policy, because it runs in the proxies \
-                of its clients";
-            return Err(Violation::new(field, reason));
-        }
+        check_timers(spec)?;
 
         let Some(required) = requirements.first() else { return Ok(()) };
         let reason = format!(
@@ -156,18 +163,25 @@ impl PolicyRole {
     }
 }
 
-/// Returns the path of the first of the [`TIMERS`] that is too short for a producer.
-fn find_short_interval(spec: &Value) -> Option<String> {
+/// Checks the [`TIMERS`] of a producer policy.
+fn check_timers(spec: &Value) -> Result<(), Violation> {
     for (index, item) in items(&spec["to"]).iter().enumerate() {
-        for timer in TIMERS {
+        for (timer, limit) in TIMERS {
             let value = timer.split('.').fold(item, |value, name| &value[name]);
-            let interval = value.as_str().and_then(parse_go);
-            if interval.is_some_and(|interval| interval < MIN_PRODUCER_INTERVAL) {
-                return Some(format!("to[{index}].{timer}"));
-            }
+            let Some(duration) = value.as_str().and_then(parse_go) else { continue };
+            let bound = match limit {
+                TimerLimit::AtLeast(min) if duration < min => format!("at least {min:?}"),
+                TimerLimit::AtMost(max) if duration > max => format!("at most {max:?}"),
+                _ => continue,
+            };
+
+            let reason = format!(
+                "must be {bound} in a producer policy, because it runs in the proxies of its clients"
+            );
+            return Err(Violation::new(format!("to[{index}].{timer}"), reason));
         }
     }
-    None
+    Ok(())
 }
 
 /// Returns whether a `to` reference names a service or route of `namespace`.

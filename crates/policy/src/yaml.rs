@@ -9,11 +9,16 @@ const MAX_EXPANSION: usize = 4;
 /// Allowance for the implicit nodes of a very short text.
 const MIN_BUDGET: usize = 16;
 
+/// The reason that a text cannot be parsed. It follows the name of a field.
+#[derive(Debug, thiserror::Error)]
+#[error("is not valid YAML: {0}")]
+pub struct InvalidYaml(String);
+
 /// Parses `text` with time and memory that are proportional to its length.
 ///
 /// # Errors
-/// Returns the reason, to follow a field's name, if the text is invalid or its aliases expand too much.
-pub fn parse_yaml(text: &str) -> Result<Value, String> {
+/// Fails if the text is invalid or its aliases expand too much.
+pub fn parse_yaml(text: &str) -> Result<Value, InvalidYaml> {
     let length = text.len().max(MIN_BUDGET);
     let options = serde_saphyr::options! {
         strict_booleans: true,
@@ -24,7 +29,7 @@ pub fn parse_yaml(text: &str) -> Result<Value, String> {
     };
 
     let value = serde_saphyr::from_str_with_options(text, options);
-    value.map_err(|error| format!("is not valid YAML: {}", excerpt(&error.to_string())))
+    value.map_err(|error| InvalidYaml(excerpt(&error.to_string())))
 }
 
 #[cfg(test)]

@@ -130,7 +130,7 @@ impl World {
             let (before, after) = (&old.outbound, &new.outbound);
             let is_same = before.clusters == after.clusters
                 && before.notes == after.notes
-                && before.producer_costs == after.producer_costs
+                && before.costs == after.costs
                 && before.plan.logs == after.plan.logs
                 && before.services().eq(after.services())
                 && (old.listener == new.listener

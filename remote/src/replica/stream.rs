@@ -14,7 +14,6 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 };
 use higuma_kds::inbox::Skipped;
 use higuma_model::{Key, Kind, Rejection};
-use higuma_tokens::TokenError;
 use higuma_xds::{Dependencies, PlanState, Proxy, Session, Versions, unwritable_log};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
@@ -34,6 +33,9 @@ use crate::zone::{PARTITIONED, Zone, now, random};
 
 /// Maximum faults kept per proxy. The first few are enough to diagnose it.
 const MAX_FAULTS: usize = 8;
+
+const STALLED: &str = "Envoy has not confirmed its latest configuration for over 30 seconds. It may be \
+    overloaded, or waiting for a health check with a long timeout or initialJitter";
 
 /// Maximum number of log files that a proxy can report as unwritable.
 const MAX_UNWRITABLE_LOGS: usize = 64;
@@ -67,6 +69,8 @@ pub(crate) struct ProxyStream {
     plan: PlanState,
     /// Time of the oldest unacknowledged change.
     unacked_since: Option<Instant>,
+    /// The ticks of `credential_timer` that found a change unconfirmed, since the proxy last confirmed one.
+    unconfirmed_ticks: u32,
     /// By mesh. Only an egress has more than one.
     credentials: Vec<(Arc<str>, Credential)>,
     credential_timer: Interval,
@@ -145,6 +149,7 @@ impl ProxyStream {
             session: Session::new(),
             plan: PlanState::default(),
             unacked_since: None,
+            unconfirmed_ticks: 0,
             credentials: Vec::new(),
             credential_timer: credential_timer(),
             authn_error: verified.principal().failure().cloned(),
@@ -206,6 +211,10 @@ impl ProxyStream {
                     if let Err(status) = self.renew().await {
                         return Some(Err(status));
                     }
+                    if !self.session.is_current() {
+                        self.unconfirmed_ticks += 1;
+                        self.record_acks();
+                    }
                 }
             }
         }
@@ -225,16 +234,9 @@ impl ProxyStream {
         };
         let Err(error) = credential.check(self.zone.trust(&snapshot), now()) else { return Ok(()) };
         tracing::warn!(proxy = %self.proxy.key, %error, "proxy token is no longer valid");
-
-        // This stream was verified with the key, so it has been deleted and not merely lost.
-        let is_key_deleted = matches!(error, TokenError::UnknownKey(_));
         let error = AuthnError::from(error);
         if self.zone.auth == DataplaneAuth::Required {
-            let mut reason = error.with_hint(&self.proxy.key);
-            if is_key_deleted {
-                reason = format!("{}: {reason}", TokenError::Revoked);
-            }
-            return Err(Status::unauthenticated(reason));
+            return Err(Status::unauthenticated(error.with_hint(&self.proxy.key)));
         }
         self.authn_error = Some(error);
         // The next plan reports the fault.
@@ -377,7 +379,13 @@ impl ProxyStream {
         }
         let nacks = self.session.nacks();
         self.agent.set_delivery(self.session.is_current(), &nacks, &self.faults);
-        let faults = if nacks.is_empty() {
+
+        if self.session.is_current() || self.session.acked_version() != self.applied {
+            self.unconfirmed_ticks = 0;
+        }
+        let faults = if nacks.is_empty() && self.faults.is_empty() && self.unconfirmed_ticks > 1 {
+            [STALLED.to_owned()].into()
+        } else if nacks.is_empty() {
             self.faults.clone()
         } else {
             let rejections =

@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
-use higuma_policy::services::{ExternalService, MeshService, MultiZoneService};
+use higuma_policy::services::{MeshService, MultiZoneService, VirtualOutbound};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -40,10 +40,11 @@ pub(super) fn charges(resource: &Resource) -> Vec<Charge> {
     let account =
         |scope, name: &str| Account { owner: resource.owner.clone(), scope, name: name.into() };
 
+    let common = common_items(resource);
     let mut charges = Vec::new();
     if let Owner::Zone(zone) = &resource.owner {
         let account = account(QuotaScope::Zone, zone);
-        charges.push(Charge { account, items: zone_items(resource) });
+        charges.push(Charge { account, items: [common.clone(), zone_items(resource)].concat() });
     }
 
     if let Some(namespace) = tenant_namespace(&resource.key, &resource.labels) {
@@ -52,7 +53,7 @@ pub(super) fn charges(resource: &Resource) -> Vec<Charge> {
             && !resource.labels.contains_key(labels::POD_UID);
         let name = if is_vm { &format!("{}/{namespace}", resource.key.mesh()) } else { namespace };
         let account = account(QuotaScope::Namespace, name);
-        charges.push(Charge { account, items: namespace_items(resource) });
+        charges.push(Charge { account, items: [common, namespace_items(resource)].concat() });
     } else if resource.key.kind() == Kind::Dataplane {
         let mesh = resource.key.mesh();
         for Tagged { tags, .. } in parse::<Dataplane>(resource).networking.inbound {
@@ -64,7 +65,7 @@ pub(super) fn charges(resource: &Resource) -> Vec<Charge> {
         && is_charged_to_mesh(resource)
     {
         let account = account(QuotaScope::Mesh, mesh);
-        charges.push(Charge { account, items: common_items(resource) });
+        charges.push(Charge { account, items: common });
     }
     charges
 }
@@ -101,29 +102,39 @@ fn common_items(resource: &Resource) -> Vec<Item> {
         Kind::MeshMultiZoneService => {
             resource.decode::<MultiZoneService>().map_or(0, |spec| spec.ports.len())
         }
-        Kind::MeshExternalService => 1,
+        Kind::MeshExternalService | Kind::ExternalService => 1,
         _ => 0,
     };
     items.push(Item::Amount(Metric::MeshServices, ports as u64));
 
-    if kind == Kind::MeshRetry
-        && let Ok(Some(retry)) = resource.to_policy()
-    {
-        for tags in retry.omitted_hosts() {
-            items.push(Item::distinct(Metric::OmittedHosts, (resource.key.mesh(), tags)));
+    // Parsing a policy is slow, and most routes select no tags.
+    let may_select_tags = match kind {
+        Kind::MeshRetry | Kind::TrafficRoute => true,
+        Kind::MeshHTTPRoute | Kind::MeshTCPRoute => {
+            resource.spec.json().is_some_and(|json| json.contains("\"tags\""))
+        }
+        _ => false,
+    };
+    if may_select_tags && let Ok(Some(policy)) = resource.to_policy() {
+        let mesh = resource.key.mesh();
+        for tags in policy.omitted_hosts() {
+            items.push(Item::distinct(Metric::OmittedHosts, (mesh, tags)));
+        }
+        for subset in policy.subsets() {
+            items.push(Item::distinct(Metric::Subsets, (mesh, subset)));
         }
     }
 
-    if kind == Kind::ExternalService
-        && let Ok(external) = resource.decode::<ExternalService>()
+    if kind == Kind::VirtualOutbound
+        && let Ok(outbound) = resource.decode::<VirtualOutbound>()
     {
-        items.push(Item::distinct(Metric::Services, (resource.key.mesh(), external.service())));
+        items.push(Item::Amount(Metric::VirtualOutbounds, outbound.weight()));
     }
     items
 }
 
 fn zone_items(resource: &Resource) -> Vec<Item> {
-    let mut items = common_items(resource);
+    let mut items = Vec::new();
     if matches!(resource.audience, Audience::AllExcept(_)) {
         items.push(Item::Amount(Metric::Shared, stored_bytes(resource)));
     }
@@ -139,24 +150,14 @@ fn zone_items(resource: &Resource) -> Vec<Item> {
 
 fn namespace_items(resource: &Resource) -> Vec<Item> {
     let mesh = resource.key.mesh();
-    let mut items = common_items(resource);
+    let mut items = Vec::new();
 
-    match resource.key.kind() {
-        Kind::Dataplane => {
-            for Tagged { tags, .. } in parse::<Dataplane>(resource).networking.inbound {
-                let Some(service) = tags.get(SERVICE_TAG) else { continue };
-                items.push(Item::distinct(Metric::Services, (mesh, service)));
-                items.extend(subsets(mesh, service, &tags));
-            }
+    if resource.key.kind() == Kind::Dataplane {
+        for Tagged { tags, .. } in parse::<Dataplane>(resource).networking.inbound {
+            let Some(service) = tags.get(SERVICE_TAG) else { continue };
+            items.push(Item::distinct(Metric::Services, (mesh, service)));
+            items.extend(subsets(mesh, service, &tags));
         }
-        Kind::MeshHTTPRoute | Kind::MeshTCPRoute => {
-            if let Ok(Some(route)) = resource.to_policy() {
-                for subset in route.subsets() {
-                    items.push(Item::distinct(Metric::Subsets, (mesh, subset)));
-                }
-            }
-        }
-        _ => {}
     }
     items
 }

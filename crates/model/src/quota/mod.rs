@@ -72,12 +72,14 @@ pub enum Metric {
     Shared,
     /// Distinct `kuma.io/service` tags. Each is a listener and a cluster in its clients.
     Services,
-    /// Ports of MeshServices, MeshMultiZoneServices and MeshExternalServices, which cost the same.
+    /// Ports of MeshServices, MeshMultiZoneServices and external services, which cost the same.
     MeshServices,
     /// Distinct tags and tag sets of services. Each is a cluster in the zone's ingresses.
     Subsets,
     /// Distinct tag sets that retries avoid. All matching endpoints of the mesh are labeled with each.
     OmittedHosts,
+    /// The weighted selectors of VirtualOutbounds. Each is tried on every tag set of the mesh.
+    VirtualOutbounds,
     /// ZoneIngresses. Each is an endpoint of every service that it offers.
     Ingresses,
     /// Bytes that producer policies add to any one sidecar, or a mesh's external services to an egress. It
@@ -90,7 +92,7 @@ pub enum Metric {
 }
 
 impl Metric {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Storage,
         Self::Policies,
         Self::Shared,
@@ -98,6 +100,7 @@ impl Metric {
         Self::MeshServices,
         Self::Subsets,
         Self::OmittedHosts,
+        Self::VirtualOutbounds,
         Self::Ingresses,
         Self::ProxyMemory,
         Self::Patches,
@@ -113,6 +116,7 @@ impl Metric {
             Self::MeshServices => "mesh-services",
             Self::Subsets => "subsets",
             Self::OmittedHosts => "omitted-hosts",
+            Self::VirtualOutbounds => "virtual-outbounds",
             Self::Ingresses => "ingresses",
             Self::ProxyMemory => "proxy-memory",
             Self::Patches => "patches",
@@ -146,7 +150,9 @@ const fn default_limit(scope: QuotaScope, metric: Metric, total: u64) -> Option<
         // About 5,000 typical policies.
         (QuotaScope::Mesh, Metric::Policies) => 4 * MIB,
         // Each can select every proxy of the mesh.
-        (QuotaScope::Mesh, Metric::Services | Metric::MeshServices) => 1_000,
+        (QuotaScope::Mesh, Metric::MeshServices) => 1_000,
+        (QuotaScope::Mesh, Metric::Subsets) => 4_000,
+        (QuotaScope::Mesh, Metric::VirtualOutbounds) => 256,
         (QuotaScope::Mesh, Metric::ProxyMemory) => 512 * MIB,
         // About ten patches that each change a thousand clusters or listeners.
         (QuotaScope::Mesh, Metric::Patches) => 32 * MIB,
@@ -155,7 +161,7 @@ const fn default_limit(scope: QuotaScope, metric: Metric, total: u64) -> Option<
         (QuotaScope::Zone, Metric::Policies | Metric::Shared | Metric::ProxyMemory) => 16 * MIB,
         // A zone publishes half as many, which is about what fits in the list of one ingress.
         (QuotaScope::Zone, Metric::Services) => 8_000,
-        (QuotaScope::Zone, Metric::MeshServices) => 20_000,
+        (QuotaScope::Zone, Metric::MeshServices | Metric::Subsets) => 20_000,
         (QuotaScope::Zone, Metric::Ingresses) => 24,
         (QuotaScope::Zone, Metric::Changes) => 1_200,
 

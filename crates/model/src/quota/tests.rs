@@ -35,7 +35,7 @@ fn pod(name: &str, service: &str) -> Resource {
 
 /// Adds copies of `resource` until one is rejected, and returns the reason.
 fn fill(ledger: &mut Ledger, quotas: &Quotas, principal: Principal, resource: &Resource) -> String {
-    let error = (0..1000).find_map(|_| ledger.charge(quotas, principal, None, resource).err());
+    let error = (0..2000).find_map(|_| ledger.charge(quotas, principal, None, resource).err());
     error.expect("no limit was reached").to_string()
 }
 
@@ -160,5 +160,23 @@ fn rejects_invalid_settings() {
     ] {
         let error = setting.parse::<QuotaSetting>().unwrap_err().to_string();
         assert!(error.contains(reason), "{setting}: {error}");
+    }
+}
+
+#[test]
+fn mesh_cannot_multiply_host_name_templates_by_servers() {
+    let selectors = json!([{"match": {"kuma.io/service": "*"}}]);
+    let conf = json!({"host": "{{.name}}.mesh", "port": "80", "parameters": [{"name": "name"}]});
+    let server = json!({"tags": {"kuma.io/service": "same"}, "networking": {"address": "a:80"}});
+
+    for (kind, spec, metric) in [
+        (Kind::VirtualOutbound, json!({"selectors": selectors, "conf": conf}), "virtual-outbounds"),
+        (Kind::ExternalService, server, "mesh-services"),
+    ] {
+        let key = Key::new(kind, "default", "example");
+        let resource =
+            Resource { key, spec: Spec::Json(spec.to_string().into()), ..policy(None, 0) };
+        let error = fill(&mut Ledger::default(), Quotas::DEFAULT, USER, &resource);
+        assert!(error.contains(metric), "{error}");
     }
 }

@@ -26,7 +26,7 @@ use crate::kinds::{Logging, MeshTracing};
 use crate::plan::{
     Access, ClusterSettings, Collector, InboundPlan, OutboundPlan, ProxySettings, RetryRule,
 };
-use crate::policy::{Item, Order, Policy};
+use crate::policy::{Item, Order, Policy, UNCHARGED_BYTES};
 use crate::role::PolicyRole;
 use crate::schema::regex;
 use crate::services::{ServiceId, ServicePort, ServiceRef};
@@ -91,9 +91,9 @@ pub trait Services {
     }
 }
 
-/// The items of one producer policy for one service.
+/// The items of one charged policy for one service.
 #[derive(Debug, Clone, Copy)]
-pub struct ProducerItems<'a> {
+pub struct ChargedItems<'a> {
     pub policy: &'a Policy,
     /// The size of their configurations in JSON.
     pub bytes: u64,
@@ -325,21 +325,35 @@ impl Selection {
         settings
     }
 
-    /// Returns the size of what each producer policy says about `service`.
-    pub fn producer_items(&self, service: &str, cx: Context<'_>) -> Vec<ProducerItems<'_>> {
+    /// Returns the total size of the policies in JSON.
+    pub fn bytes(&self) -> usize {
+        self.policies().map(Policy::bytes).sum()
+    }
+
+    /// Estimates the work of evaluating traffic to `service`, in merged values, without doing it.
+    pub fn outbound_steps(&self, service: &str, cx: Context<'_>) -> usize {
+        let items =
+            self.policies().flat_map(|policy| policy.to.iter().map(move |item| (policy, item)));
+        let items = items.filter(|item| is_for_service(item, service, cx));
+        items.map(|(_, item)| work::merge_steps(&item.conf)).sum()
+    }
+
+    /// Returns the size of what each [charged](Policy::is_charged) policy says about `service`.
+    pub fn charged_items(&self, service: &str, cx: Context<'_>) -> Vec<ChargedItems<'_>> {
         let mut all = Vec::new();
-        for policy in self.policies().filter(|policy| policy.role == PolicyRole::Producer) {
+        for policy in self.policies().filter(|policy| policy.is_charged()) {
             let applies = |item: &&Item| {
-                item.target.kind == TargetKind::MeshHTTPRoute
-                    || is_for_service(&(policy, item), service, cx)
+                targets_routes(&(policy, item)) || is_for_service(&(policy, item), service, cx)
             };
             let is_route = policy.kind.phase == Phase::Routes;
-            let mut items = ProducerItems { policy, bytes: 0, regex_bytes: 0, is_route };
+            let mut items = ChargedItems { policy, bytes: 0, regex_bytes: 0, is_route };
             for item in policy.to.iter().filter(applies) {
                 items.bytes += item.conf.to_string().len() as u64;
                 items.regex_bytes += regex::compiled_bytes(&item.conf);
             }
-            all.push(items);
+            if policy.role == PolicyRole::Producer || items.bytes > UNCHARGED_BYTES as u64 {
+                all.push(items);
+            }
         }
         all
     }

@@ -155,7 +155,8 @@ impl<O: Copy + Into<Operation>> Change<O> {
     fn parse(&self, target: PatchTarget) -> Result<PatchChange, Invalid> {
         self.check(target).map_err(|(name, reason)| (name.to_owned(), reason.to_owned()))?;
         if let Some(text) = &self.value {
-            let value = parse_yaml(text).and_then(|value| canonical(target.message(), &value));
+            let value = parse_yaml(text).map_err(|error| error.to_string());
+            let value = value.and_then(|value| canonical(target.message(), &value));
             return value.map(PatchChange::Value).map_err(|reason| ("value".to_owned(), reason));
         }
         let operations = self.json_patches.iter().enumerate().map(

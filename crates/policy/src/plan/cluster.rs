@@ -156,6 +156,13 @@ pub struct HealthCheck {
     pub logs_all_failures: bool,
 }
 
+/// Envoy takes no further clusters until the first checks of a new one have finished. These are the limits
+/// for a check that runs in another owner's proxy.
+impl HealthCheck {
+    pub const MAX_SHARED_TIMEOUT: Duration = Duration::from_secs(15);
+    pub const MAX_SHARED_INITIAL_JITTER: Duration = Duration::from_secs(5);
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum HealthProbe {
     /// Without `statuses`, only 200 is healthy.

@@ -192,6 +192,13 @@ impl Parameter {
 }
 
 impl VirtualOutbound {
+    /// Returns its cost: 1 for each selector, and 16 for one that names no service, which can add a host
+    /// name to each.
+    pub fn weight(&self) -> u64 {
+        let services = self.selectors.iter().map(|selector| selector.tags.get(SERVICE_TAG));
+        services.map(|service| if service.is_none_or(|name| name == "*") { 16 } else { 1 }).sum()
+    }
+
     /// Returns the host name, port and subset for an inbound with `tags`. Returns `None` if it is not
     /// selected, lacks a parameter, or has values that yield no valid name and port.
     pub fn apply(&self, tags: &Tags) -> Option<(String, u16, Tags)> {

@@ -106,7 +106,8 @@ fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
         cluster.stat_name.replace(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c), "_");
     // Envoy silently sends nothing for a binary payload.
     let payload = |bytes: &Vec<u8>| {
-        let hex = bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
+        let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+        let hex = digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
         (!bytes.is_empty())
             .then_some(check::Payload { payload: Some(check::payload::Payload::Text(hex)) })
     };

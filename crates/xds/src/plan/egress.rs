@@ -7,17 +7,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use higuma_model::spec::Tags;
 use higuma_model::{Key, Metric, QuotaScope, quota_remedy};
-use higuma_policy::plan::{Access, ClusterSettings, TlsParams, UNDELIVERED_HEADER};
-use higuma_policy::{Context, Labels, Report, subset_tags};
+use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
+use higuma_policy::plan::{Access, ClusterSettings, HealthCheck, TlsParams, UNDELIVERED_HEADER};
+use higuma_policy::services::{Origination, Pem};
+use higuma_policy::{Context, Labels, Policy, Report, Selection, subset_tags};
 
+use super::costs::CLUSTER_BYTES;
 use super::inbound::{route_to, routes};
-use super::producers::CLUSTER_BYTES;
 use super::{
     Authorization, ClusterPlan, Direction, Discovery, EgressChain, FilterKind, FilterPlan, Handler,
-    HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan, RouteTable, WholeProxy,
+    HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan, RouteTable, WholeProxy, policy_key,
 };
 use crate::cache::Shared;
 use crate::proxy::{Problem, Proxy};
@@ -32,6 +35,11 @@ const MATCHER_BYTES: u64 = 1 << 10;
 
 /// What one health check per second is charged as. Envoy runs those of all meshes on one thread.
 const HEALTH_CHECK_BYTES: u64 = 256 << 10;
+const OUTLIER_SWEEP_BYTES: u64 = 1 << 10;
+
+/// What each merged value of a `to` item is charged as, and each byte of other policies and of certificates.
+const STEP_BYTES: u64 = 1 << 10;
+const EXPANSION: u64 = 8;
 
 /// The state of an egress's plan while the meshes are added.
 struct Egress<'a> {
@@ -76,16 +84,20 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
         let (policies, whole) =
             (mesh.policies.outbound_selector(&target), WholeProxy::shared(world, mesh, &target));
         for service in mesh.services().filter(|service| service.leaves_zone()) {
-            let cx = Context { mesh: &mesh.context, services: mesh };
-            let settings = policies.outbound(&service.name, mesh).cluster(&service.name, cx);
-            egress.add_remote(service, &settings);
+            let selection = policies.outbound(&service.name, mesh);
+            egress.add_remote(mesh, service, &selection);
             let sets = service.facts.externals.iter().filter(|_| service.is_tag());
             let sets: BTreeSet<_> = sets
                 .map(|it| subset_tags(&it.tags))
                 .chain(service.subset_tags().cloned())
                 .collect();
             for tags in sets {
-                egress.add_external(mesh, (service, &tags), &settings, whole.settings.tls.as_ref());
+                egress.add_external(
+                    mesh,
+                    (service, &tags),
+                    &selection,
+                    whole.settings.tls.as_ref(),
+                );
             }
         }
     }
@@ -97,9 +109,21 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
 }
 
 impl Egress<'_> {
-    fn add_remote(&mut self, service: &Service, settings: &ClusterSettings) {
-        let preference =
-            settings.locality.clone().map(|locality| Preference { locality, values: Vec::new() });
+    fn add_remote(&mut self, mesh: &MeshWorld, service: &Service, selection: &Selection) {
+        let cx = Context { mesh: &mesh.context, services: mesh };
+        let strategies =
+            selection.without(|policy| policy.name().kind != MESH_LOAD_BALANCING_STRATEGY.name);
+        let bytes = strategies.outbound_steps(&service.name, cx) as u64 * STEP_BYTES;
+
+        let mesh_name = &service.settings.mesh;
+        let mut locality = None;
+        if let Some(first) = strategies.policies().map(Policy::name).min()
+            && self.charge(mesh_name, &policy_key(mesh_name, first), bytes)
+        {
+            locality = strategies.cluster(&service.name, cx).locality;
+        }
+
+        let preference = locality.map(|locality| Preference { locality, values: Vec::new() });
         for route in service.egress_routes(preference).iter() {
             if route.sni.len() <= names::MAX_SNI_BYTES && !self.passthrough.contains_key(&route.sni)
             {
@@ -127,8 +151,8 @@ impl Egress<'_> {
         None
     }
 
-    /// Adds `bytes` to the memory of a mesh. Returns false, and reports `service`, if they do not fit.
-    fn charge(&mut self, mesh: &Arc<str>, service: &Key, bytes: u64) -> bool {
+    /// Adds `bytes` to the memory of a mesh. Returns false, and reports `resource`, if they do not fit.
+    fn charge(&mut self, mesh: &Arc<str>, resource: &Key, bytes: u64) -> bool {
         let limit = self.world.quotas().limit(QuotaScope::Mesh, mesh, Metric::ProxyMemory);
         let limit = limit.unwrap_or(u64::MAX);
         let used = self.bytes_by_mesh.entry(mesh.clone()).or_default();
@@ -138,13 +162,30 @@ impl Egress<'_> {
         }
 
         let message = format!(
-            "gets no traffic through the egress, where the external services of mesh {mesh} would \
-             take more than {limit} bytes: use fewer endpoints or health checks, or smaller \
-             hash tables, or else {}",
+            "is skipped at the egress, where mesh {mesh} would take more than {limit} bytes: use \
+             fewer endpoints or health checks, or smaller policies and hash tables, or else {}",
             quota_remedy(QuotaScope::Mesh, mesh, Metric::ProxyMemory)
         );
-        self.plan.report(Problem::skipped(service, message));
+        self.plan.report(Problem::skipped(resource, message));
         false
+    }
+
+    /// Shortens a health check whose first result would keep the other meshes waiting.
+    fn limit_first_check(&mut self, settings: &mut ClusterSettings, service: &Key) {
+        let Some(check) = &mut settings.health_check else { return };
+        let timeout = check.timeout.min(HealthCheck::MAX_SHARED_TIMEOUT);
+        let initial_jitter = check.initial_jitter.min(Some(HealthCheck::MAX_SHARED_INITIAL_JITTER));
+        if timeout == check.timeout && initial_jitter == check.initial_jitter {
+            return;
+        }
+
+        *check = Arc::new(HealthCheck { timeout, initial_jitter, ..HealthCheck::clone(check) });
+        let message = format!(
+            "an egress limits its health check to a timeout of {:?} and an initialJitter of {:?}",
+            HealthCheck::MAX_SHARED_TIMEOUT,
+            HealthCheck::MAX_SHARED_INITIAL_JITTER
+        );
+        self.plan.report(Problem::new(service, message));
     }
 
     /// Adds the filter chain for a subset's servers. The egress acts as their sidecar.
@@ -152,7 +193,7 @@ impl Egress<'_> {
         &mut self,
         mesh: &MeshWorld,
         (service, tags): (&Service, &Tags),
-        settings: &ClusterSettings,
+        selection: &Selection,
         tls: Option<&Arc<TlsParams>>,
     ) {
         let (mut servers, problems) = service.facts.servers(tags);
@@ -162,6 +203,17 @@ impl Egress<'_> {
         let Some(sni) = self.claim(names::sni(mesh_name, &service.name, tags), &first.key) else {
             return;
         };
+
+        // The policies are charged before they are evaluated, because all meshes wait for this plan.
+        let cx = Context { mesh: &mesh.context, services: mesh };
+        let policy_bytes = selection.outbound_steps(&service.name, cx) as u64 * STEP_BYTES
+            + first.selection.bytes() as u64 * EXPANSION;
+        if !self.charge(mesh_name, &first.key, policy_bytes) {
+            return;
+        }
+        let mut settings = selection.cluster(&service.name, cx);
+        self.limit_first_check(&mut settings, &first.key);
+
         let name = Arc::<str>::from(names::at_egress(&sni));
         let mut report = |problem: Problem| self.plan.report(problem);
         problems.into_iter().for_each(&mut report);
@@ -171,7 +223,7 @@ impl Egress<'_> {
             ..ClusterPlan::external(
                 &name,
                 &servers,
-                (settings, &service.settings),
+                (&settings, &service.settings),
                 self.proxy,
                 report,
             )
@@ -180,7 +232,7 @@ impl Egress<'_> {
             return;
         }
 
-        let (protocol, cx) = (cluster.protocol(), Context { mesh: &mesh.context, services: mesh });
+        let protocol = cluster.protocol();
         let mut inbound =
             first.selection.inbound(&service.name, protocol, cx, &mut Report::default());
         let mtls = Authorization::new(mesh_name, mesh, self.world.zone(), first.access.clone());
@@ -249,19 +301,32 @@ fn external_bytes(cluster: &ClusterPlan, access: &Access) -> u64 {
         Discovery::Servers(servers) => &servers[..],
         _ => &[],
     };
-    let with_tls = servers.iter().filter(|server| server.tls.is_some()).count() as u64;
+    let tls: u64 = servers.iter().filter_map(|server| server.tls.as_deref()).map(tls_bytes).sum();
     let priorities = BTreeSet::from_iter(servers.iter().map(|server| server.priority)).len() as u64;
 
-    let checks = cluster.health_check.as_ref().map_or(0, |check| {
-        let interval = check.interval.min(check.idle_interval);
-        let millis = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(1);
-        servers.len() as u64 * HEALTH_CHECK_BYTES * 1000 / millis
-    });
+    let mut server_bytes = SERVER_BYTES;
+    if let Some(check) = &cluster.health_check {
+        server_bytes += per_second(HEALTH_CHECK_BYTES, check.interval.min(check.idle_interval));
+    }
+    if let Some(outliers) = &cluster.outliers {
+        server_bytes += per_second(OUTLIER_SWEEP_BYTES, outliers.interval);
+    }
 
     CLUSTER_BYTES
-        + checks
-        + servers.len() as u64 * SERVER_BYTES
-        + with_tls * TLS_CONTEXT_BYTES
+        + servers.len() as u64 * server_bytes
+        + tls
         + priorities * cluster.balancer.min_table_bytes()
         + access.matchers() as u64 * MATCHER_BYTES
+}
+
+fn tls_bytes(tls: &Origination<Pem>) -> u64 {
+    let files = tls.ca.iter().chain(tls.client.iter().flatten()).map(|Pem(pem)| pem.len());
+    let names = tls.names.iter().flatten().map(|(name, _)| name.len());
+    TLS_CONTEXT_BYTES + files.chain(names).sum::<usize>() as u64 * EXPANSION
+}
+
+/// Returns the cost per second of something that happens at each `interval`.
+fn per_second(cost: u64, interval: Duration) -> u64 {
+    let millis = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX);
+    cost * 1000 / millis.max(1)
 }

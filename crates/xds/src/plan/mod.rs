@@ -9,6 +9,7 @@
 //! and endpoints. Proxies for which the same policies select a destination share its plan.
 
 mod cluster;
+mod costs;
 mod egress;
 mod external;
 mod inbound;
@@ -17,7 +18,6 @@ mod inspect;
 mod logs;
 mod metrics;
 mod outbound;
-mod producers;
 mod resources;
 mod trace;
 mod transparent;
@@ -44,7 +44,7 @@ pub(crate) use whole::WholeProxy;
 use crate::cache::{Shared, Slot, WeakSet};
 use crate::proxy::{Impact, Problem, Proxy, ProxyKind};
 use crate::world::{Endpoints, MeshWorld, Subset, World};
-use producers::ProducerUsage;
+use costs::MemoryUsage;
 
 /// Maximum number of a mesh's invalid policies that each of its proxies repeats as its own problems.
 const MAX_POLICY_PROBLEMS: usize = 32;
@@ -86,7 +86,7 @@ pub(crate) struct ProxyPlan {
     pub(crate) has_conflict: bool,
     /// Whether producer policies were skipped because of a quota.
     pub(crate) exceeds_quota: bool,
-    /// The clusters of the external services that are left out because Envoy has rejected them.
+    /// The clusters of the external services that are omitted because Envoy has rejected them.
     pub(crate) rejected: BTreeSet<Arc<str>>,
 }
 
@@ -192,7 +192,7 @@ struct Sidecar<'a> {
     tracing: Option<Arc<Tracing>>,
     /// Addresses that have a listener.
     bound_addresses: HashSet<Address>,
-    producer_usage: ProducerUsage,
+    memory_usage: MemoryUsage,
     plan: ProxyPlan,
 }
 
@@ -276,7 +276,7 @@ impl<'a> Sidecar<'a> {
             tags_header,
             tracing: None,
             bound_addresses,
-            producer_usage: ProducerUsage::default(),
+            memory_usage: MemoryUsage::default(),
             plan,
         };
         sidecar.plan.add_notes(proxy.key.mesh(), &sidecar.whole.notes);

@@ -15,8 +15,8 @@ use higuma_policy::{
     Tags,
 };
 
+use super::costs::{self, OutboundCosts, OutboundSize, Site};
 use super::external::ExternalUse;
-use super::producers::{self, OutboundSize, ProducerCosts};
 use super::{
     Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HttpPlan, ListenerPlan,
     PRIVATE_HEADERS, RouteTable, Sidecar, SkipReason, policy_key,
@@ -40,7 +40,7 @@ pub(crate) struct Outbound {
     pub(crate) notes: Vec<Note>,
     pub(super) route: Shared<RouteTable>,
     pub(crate) clusters: Vec<(Destination, Shared<ClusterPlan>)>,
-    pub(crate) producer_costs: ProducerCosts,
+    pub(crate) costs: OutboundCosts,
     inputs: Inputs,
 }
 
@@ -250,13 +250,13 @@ impl Sidecar<'_> {
         self.add_listener(address, outbound);
     }
 
-    /// Returns the plan for a destination, without the producer policies of those accounts that have
+    /// Returns the plan for a destination, without the charged policies of those accounts that have
     /// used up their share of this proxy's memory.
     fn outbound_within_quotas(&mut self, destination: &Destination) -> Arc<Outbound> {
-        let mut excluded = self.producer_usage.exhausted();
+        let mut excluded = self.memory_usage.exhausted();
         let outbound = loop {
             let outbound = self.outbound_without(destination, &excluded);
-            match self.producer_usage.charge(self.world, destination, &outbound.producer_costs) {
+            match self.memory_usage.charge(self.world, destination, &outbound.costs) {
                 Ok(()) => break outbound,
                 Err(account) => excluded.push(account),
             }
@@ -272,17 +272,21 @@ impl Sidecar<'_> {
         outbound
     }
 
-    /// Reports the producer policies for `service` that belong to the `excluded` accounts.
+    fn site(&self) -> Site<'_> {
+        Site { zone: self.world.zone(), mesh: &self.mesh_name }
+    }
+
+    /// Reports the charged policies for `service` that belong to the `excluded` accounts.
     fn report_excluded(&mut self, service: &str, excluded: &[Account]) {
         let selection = self.policies.outbound(service, self.mesh);
         let mut problems = BTreeSet::new();
         for policy in selection.policies() {
-            let accounts = producers::accounts(policy, self.world.zone());
+            let accounts = costs::accounts(policy, self.site());
             let Some(account) = accounts.iter().find(|account| excluded.contains(account)) else {
                 continue;
             };
 
-            let reason = producers::over_quota(self.world, account);
+            let reason = costs::over_quota(self.world, account);
             let message = format!("not applied to traffic to {service:?}, because {reason}");
             problems.insert(Problem::skipped(&policy_key(&self.mesh_name, policy.name()), message));
         }
@@ -309,14 +313,14 @@ impl Sidecar<'_> {
         )
     }
 
-    /// Selects the policies for traffic to `service`, except the producers of `excluded` accounts.
+    /// Selects the policies for traffic to `service`, except the charged ones of `excluded` accounts.
     fn select(&self, service: &str, services: &dyn Services, excluded: &[Account]) -> Selection {
         let selection = self.policies.outbound(service, services);
         if excluded.is_empty() {
             return selection;
         }
         selection.without(|policy| {
-            let accounts = producers::accounts(policy, self.world.zone());
+            let accounts = costs::accounts(policy, self.site());
             accounts.iter().any(|account| excluded.contains(account))
         })
     }
@@ -400,8 +404,8 @@ impl Sidecar<'_> {
         let mut plan = selection.outbound(destination, cx, &mut report);
         let (mut backends, mut clusters) = (BTreeMap::new(), Vec::new());
         let mut external = ExternalUse::default();
-        let mut producer_costs = ProducerCosts::default();
-        let zone = self.world.zone();
+        let mut costs = OutboundCosts::default();
+        let site = self.site();
         for to in plan.destinations().collect::<BTreeSet<_>>() {
             let select = || self.select(&to.service, recorder.record(&to.service), excluded);
             let policies = &*backends.entry(to.service.clone()).or_insert_with(select);
@@ -411,7 +415,7 @@ impl Sidecar<'_> {
                 ..self.cluster(to, &settings, &mut external)
             };
 
-            producer_costs.add_cluster(zone, &policies.producer_items(&to.service, cx), &cluster);
+            costs.add_cluster(site, &policies.charged_items(&to.service, cx), &cluster);
             clusters.push((to.clone(), self.world.cache().clusters.intern(&cluster)));
         }
 
@@ -419,8 +423,8 @@ impl Sidecar<'_> {
             routes: plan.routes.len(),
             clusters: clusters.iter().map(|(_, cluster)| -> &ClusterPlan { cluster }).collect(),
         };
-        let producers = selection.producer_items(&destination.service, cx);
-        producer_costs.add_outbound(zone, &producers, &size);
+        let charged = selection.charged_items(&destination.service, cx);
+        costs.add_outbound(site, &charged, &size);
 
         let route = self.world.cache().routes.intern(&RouteTable {
             name: format!("outbound:{}", names::backend(Some(destination))).into(),
@@ -453,6 +457,6 @@ impl Sidecar<'_> {
             lookups: recorder.lookups.take(),
             external,
         };
-        Outbound { plan, notes: report.notes, route, clusters, producer_costs, inputs }
+        Outbound { plan, notes: report.notes, route, clusters, costs, inputs }
     }
 }

@@ -14,7 +14,7 @@ use higuma_policy::{ANY_SERVICE, Destination, NAMESPACE_LABEL, Tags};
 use super::outbound::VIP_PORT;
 use super::{
     Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HostnamePlan, ListenerPlan,
-    Refusal, Sidecar, Unmatched, UpstreamTls, producers,
+    Refusal, Sidecar, Unmatched, UpstreamTls, costs,
 };
 use crate::cache::Shared;
 use crate::proxy::Problem;
@@ -158,11 +158,11 @@ impl Sidecar<'_> {
                 scope: QuotaScope::Namespace,
                 name: namespace.into(),
             };
-            if !self.producer_usage.charge_listeners(self.world, &account, instances.len()) {
+            if !self.memory_usage.charge_listeners(self.world, &account, instances.len()) {
                 let message = format!(
                     "other namespaces cannot call {:?} at its pods' addresses, because {}",
                     service.name,
-                    producers::over_quota(self.world, &account)
+                    costs::over_quota(self.world, &account)
                 );
                 return self.plan.report(Problem::skipped(pod, message));
             }

@@ -42,6 +42,11 @@ fn skipped(configured: &ProxyConfig) -> Vec<&str> {
     Vec::from_iter(BTreeSet::from_iter(skipped.map(|problem| problem.key.name())))
 }
 
+fn cluster_bytes(configured: &ProxyConfig) -> usize {
+    let clusters = configured.config.resources(ResourceType::Cluster).values();
+    clusters.map(|cluster| cluster.any().value.len()).sum()
+}
+
 fn pod(number: usize) -> Value {
     let tags = json!({"kuma.io/service": SERVICE, "kuma.io/protocol": "http"});
     let address = format!("10.1.{}.{}", number / 250, 1 + number % 250);
@@ -157,8 +162,31 @@ fn patches_cannot_be_multiplied_by_resources() {
     let small = json!({"operation": "Patch", "match": {"origin": "outbound"}, "value": "connectTimeout: 1s"});
     let configured = configure([patch("large", changes), patch("small", vec![small])]);
 
-    let clusters = configured.config.resources(ResourceType::Cluster).values();
-    let bytes: usize = clusters.map(|cluster| cluster.any().value.len()).sum();
-    assert!(bytes < 40 << 20, "{bytes} bytes");
+    assert!(cluster_bytes(&configured) < 40 << 20);
+    assert_eq!(skipped(&configured), ["large"]);
+}
+
+#[test]
+fn large_policy_cannot_be_multiplied_by_destinations() {
+    let conf = json!({"tcp": {"receive": vec!["a".repeat(60_000); 8]}});
+    let to = json!({"targetRef": {"kind": "Mesh"}, "default": conf});
+    let mut documents =
+        vec![in_namespace("shop", policy("MeshHealthCheck", "large", json!({"to": [to]})))];
+
+    for number in 1..200 {
+        let service = format!("api-{number}_evil_svc_80");
+        let mut pod = pod(number);
+        pod["networking"]["inbound"][0]["tags"] = json!({"kuma.io/service": service});
+        documents.push(pod);
+        documents.push(json!({
+            "type": "ClusterService",
+            "name": format!("api-{number}.evil"),
+            "addresses": [format!("10.96.0.{number}")],
+            "ports": [{"port": 80, "service": service}],
+        }));
+    }
+
+    let configured = configure(documents);
+    assert!(cluster_bytes(&configured) < 40 << 20);
     assert_eq!(skipped(&configured), ["large"]);
 }

@@ -302,13 +302,26 @@ async fn revocation_closes_open_connections() -> Result<()> {
 }
 
 #[tokio::test]
-async fn replacing_signing_keys_closes_open_connections() -> Result<()> {
-    let web = Workload::new("web").upstream("db");
-    let db = Workload::new("db").tag("kuma.io/protocol", "tcp");
-    let topology = Topology::new().zone("east", 1).manifests(&[MTLS_MESH, ALLOW_ALL]);
-    let lab = Lab::loopback(topology.workload("east", web).workload("east", db)).await?;
+async fn slow_health_check_does_not_freeze_the_egress() -> Result<()> {
+    let lab = Lab::loopback(one_zone().egress("east")).await?;
+    let service = |name: &str| {
+        let spec =
+            json!({"match": {"port": 80}, "endpoints": [{"address": "192.0.2.1", "port": 80}]});
+        json!({"type": "MeshExternalService", "name": name, "spec": spec}).to_string()
+    };
+    let check = |kind: &str, name: &str| {
+        let conf = json!({"initialJitter": "500h", "timeout": "1s", "tcp": {}});
+        let to = json!({"targetRef": {"kind": kind, "name": name}, "default": conf});
+        json!({"type": "MeshHealthCheck", "name": name, "spec": {"to": [to]}}).to_string()
+    };
 
-    let replacement = lab.cli("token replace-keys --dataplanes-of default");
-    assert_closes(&lab, "db", replacement.ok()).await?;
+    // Each of these waits for the egress.
+    lab.apply(&service("slow")).await?;
+    lab.apply(&check("MeshExternalService", "slow")).await?;
+    lab.apply(&service("next")).await?;
+
+    // A mesh can still do this to its own sidecars, which is reported.
+    apply(&lab, &check("MeshService", "api"), "--yes").ok().await?;
+    wait_finding(&lab, "has not confirmed its latest configuration").await?;
     lab.finish()
 }

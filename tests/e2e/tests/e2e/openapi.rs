@@ -5,8 +5,11 @@ use higuma_e2e::*;
 const SCHEMATHESIS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../../.tools/receivers/bin/schemathesis");
 
-/// Makes most requests name things that exist, so that they get past the first lookup.
+/// Makes most requests name things that exist, so that they get past the first lookup. The timeout only
+/// detects hangs: the time to generate an RSA key is random, and can exceed the default on a busy machine.
 const CONFIG: &str = r#"
+request-timeout = 120
+
 [parameters]
 "path.mesh" = "default"
 "query.source" = "web"

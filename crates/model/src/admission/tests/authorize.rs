@@ -191,15 +191,20 @@ fn producer_cannot_multiply_a_header_in_its_clients() {
 
 #[test]
 fn producer_cannot_keep_its_clients_busy() {
-    let check = |interval: &str| {
-        let conf = json!({"noTrafficInterval": interval, "tcp": {}});
+    let check = |field: &str, duration: &str| {
+        let conf = json!({field: duration, "tcp": {}});
         let to = json!({"targetRef": {"kind": "MeshService", "name": "evil"}, "default": conf});
         in_namespace(resource("MeshHealthCheck", json!({"to": [to]})))
     };
-    put_as(&with_mesh(), Principal::Administrator, &check("1s")).unwrap();
 
-    let rejection = put_as(&with_mesh(), Principal::Administrator, &check("1ms")).unwrap_err();
-    assert_eq!(invalid(rejection)[0].0, "spec.to[0].default.noTrafficInterval");
+    for (field, extreme) in
+        [("noTrafficInterval", "1ms"), ("timeout", "500h"), ("initialJitter", "500h")]
+    {
+        put_as(&with_mesh(), Principal::Administrator, &check(field, "1s")).unwrap();
+
+        let rejection = put_as(&with_mesh(), Principal::Administrator, &check(field, extreme));
+        assert_eq!(invalid(rejection.unwrap_err())[0].0, format!("spec.to[0].default.{field}"));
+    }
 }
 
 #[test]

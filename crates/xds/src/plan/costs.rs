@@ -1,4 +1,4 @@
-//! The memory that producer policies take in other owners' proxies (ADR 0113).
+//! The memory that producer policies take in other owners' proxies, and large policies in any (ADR 0113).
 //!
 //! Only a proxy's plan shows what a policy expands to, because that depends on the ports and subsets of
 //! its services. The constants are estimates for Envoy, which `make bench-isolation` checks.
@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use higuma_model::{Account, Metric, Owner, QuotaScope, quota_remedy};
 use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
-use higuma_policy::{Destination, Policy, PolicyRole, ProducerItems};
+use higuma_policy::{ChargedItems, Destination, Policy, PolicyRole};
 
 use super::ClusterPlan;
 use crate::world::World;
@@ -25,9 +25,9 @@ pub(super) const CLUSTER_BYTES: u64 = 64 << 10;
 /// are discarded, so each proxy computes them again.
 const MAX_FAILURES: usize = 4;
 
-/// What the producer policies of one outbound cost, in bytes by account.
+/// What the charged policies of one outbound cost, in bytes by account.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct ProducerCosts {
+pub(crate) struct OutboundCosts {
     /// The routes and clusters, which the listeners of the outbound share.
     shared: BTreeMap<Account, u64>,
     per_listener: BTreeMap<Account, u64>,
@@ -39,47 +39,47 @@ pub(super) struct OutboundSize<'a> {
     pub(super) clusters: Vec<&'a ClusterPlan>,
 }
 
-impl ProducerCosts {
-    /// Charges the producer policies of the outbound's own service.
+impl OutboundCosts {
+    /// Charges the policies of the outbound's own service.
     pub(super) fn add_outbound(
         &mut self,
-        zone: &str,
-        producers: &[ProducerItems<'_>],
+        site: Site<'_>,
+        charged: &[ChargedItems<'_>],
         size: &OutboundSize<'_>,
     ) {
         let routes = size.routes as u64;
-        for producer in producers {
-            let bytes = producer.bytes * EXPANSION + producer.regex_bytes;
-            if producer.policy.name().kind == "MeshAccessLog" {
-                add(&mut self.per_listener, accounts(producer.policy, zone), bytes);
-            } else if producer.is_route {
-                add(&mut self.shared, accounts(producer.policy, zone), bytes);
+        for items in charged {
+            let bytes = items.bytes * EXPANSION + items.regex_bytes;
+            if items.policy.name().kind == "MeshAccessLog" {
+                add(&mut self.per_listener, accounts(items.policy, site), bytes);
+            } else if items.is_route {
+                add(&mut self.shared, accounts(items.policy, site), bytes);
             } else {
-                let copies = (producer.bytes * COPY_EXPANSION + producer.regex_bytes) * routes;
-                add(&mut self.shared, accounts(producer.policy, zone), bytes + copies);
+                let copies = (items.bytes * COPY_EXPANSION + items.regex_bytes) * routes;
+                add(&mut self.shared, accounts(items.policy, site), bytes + copies);
             }
         }
 
         // The first cluster exists without any route.
         let added = size.clusters.iter().skip(1);
         let clusters: u64 = added.map(|plan| CLUSTER_BYTES + plan.balancer.min_table_bytes()).sum();
-        let routers = producers.iter().filter(|producer| producer.is_route);
-        let routers = routers.flat_map(|producer| accounts(producer.policy, zone));
+        let routers = charged.iter().filter(|items| items.is_route);
+        let routers = routers.flat_map(|items| accounts(items.policy, site));
         add(&mut self.shared, BTreeSet::from_iter(routers), routes * ROUTE_BYTES + clusters);
     }
 
-    /// Charges the producer policies of the service that a cluster leads to.
+    /// Charges the policies of the service that a cluster leads to.
     pub(super) fn add_cluster(
         &mut self,
-        zone: &str,
-        producers: &[ProducerItems<'_>],
+        site: Site<'_>,
+        charged: &[ChargedItems<'_>],
         cluster: &ClusterPlan,
     ) {
         let mut balancers = BTreeSet::new();
-        for producer in producers.iter().filter(|producer| !producer.is_route) {
-            add(&mut self.shared, accounts(producer.policy, zone), producer.bytes * COPY_EXPANSION);
-            if producer.policy.name().kind == MESH_LOAD_BALANCING_STRATEGY.name {
-                balancers.extend(accounts(producer.policy, zone));
+        for items in charged.iter().filter(|items| !items.is_route) {
+            add(&mut self.shared, accounts(items.policy, site), items.bytes * COPY_EXPANSION);
+            if items.policy.name().kind == MESH_LOAD_BALANCING_STRATEGY.name {
+                balancers.extend(accounts(items.policy, site));
             }
         }
         add(&mut self.shared, balancers, cluster.balancer.table_bytes());
@@ -96,16 +96,31 @@ fn add(totals: &mut BTreeMap<Account, u64>, to: impl IntoIterator<Item = Account
     }
 }
 
-/// Returns the accounts that pay for a policy in a proxy of `zone`: for a producer its namespace and, if
-/// it comes from another zone, that zone.
-pub(super) fn accounts(policy: &Policy, zone: &str) -> Vec<Account> {
-    let Some(namespace) = policy.namespace().filter(|_| policy.role() == PolicyRole::Producer)
-    else {
+/// The zone and the mesh of the proxy that is planned.
+#[derive(Clone, Copy)]
+pub(super) struct Site<'a> {
+    pub(super) zone: &'a str,
+    pub(super) mesh: &'a str,
+}
+
+/// Returns the accounts that pay for a policy: for a producer its namespace and, if it comes from another
+/// zone, that zone. Other policies have the limit of a mesh, which each namespace has for itself.
+pub(super) fn accounts(policy: &Policy, site: Site<'_>) -> Vec<Account> {
+    if !policy.is_charged() {
         return Vec::new();
-    };
+    }
+
     let origin = policy.name().origin.zone();
     let owner = origin.map_or(Owner::Global, |origin| Owner::Zone(origin.clone()));
     let account = |scope, name: Arc<str>| Account { owner: owner.clone(), scope, name };
+
+    let Site { zone, mesh } = site;
+    let Some(namespace) = policy.namespace().filter(|_| policy.role() != PolicyRole::System) else {
+        return vec![account(QuotaScope::Mesh, mesh.into())];
+    };
+    if policy.role() != PolicyRole::Producer {
+        return vec![account(QuotaScope::Mesh, format!("{mesh}/{namespace}").into())];
+    }
 
     let mut accounts = vec![account(QuotaScope::Namespace, namespace.into())];
     if let Some(origin) = origin.filter(|origin| ***origin != *zone) {
@@ -114,9 +129,9 @@ pub(super) fn accounts(policy: &Policy, zone: &str) -> Vec<Account> {
     accounts
 }
 
-/// What the producer policies of each account take in one proxy so far.
+/// What the charged policies of each account take in one proxy so far.
 #[derive(Debug, Default)]
-pub(super) struct ProducerUsage {
+pub(super) struct MemoryUsage {
     bytes: BTreeMap<Account, u64>,
     /// The destinations whose shared costs are included.
     charged: BTreeSet<Destination>,
@@ -128,17 +143,21 @@ fn limit(world: &World, account: &Account) -> u64 {
     world.quotas().limit(account.scope, &account.name, Metric::ProxyMemory).unwrap_or(u64::MAX)
 }
 
-/// Explains why something of `account` is left out of a proxy's configuration.
+/// Explains why something of `account` is omitted from a proxy's configuration.
 pub(super) fn over_quota(world: &World, account: &Account) -> String {
+    let charged = match account.scope {
+        QuotaScope::Mesh => "large policies",
+        _ => "producer policies and headless Services",
+    };
     format!(
-        "the producer policies and headless Services of {account} would take more than {} bytes in \
-         one proxy: simplify them, or else {}",
+        "the {charged} of {account} would take more than {} bytes in one proxy: \
+         simplify them, or else {}",
         limit(world, account),
         quota_remedy(account.scope, &account.name, Metric::ProxyMemory)
     )
 }
 
-impl ProducerUsage {
+impl MemoryUsage {
     /// Returns the accounts whose policies are no longer tried.
     pub(super) fn exhausted(&self) -> Vec<Account> {
         let exhausted = self.failures.iter().filter(|(account, count)| match account.scope {
@@ -174,7 +193,7 @@ impl ProducerUsage {
         &mut self,
         world: &World,
         destination: &Destination,
-        costs: &ProducerCosts,
+        costs: &OutboundCosts,
     ) -> Result<(), Account> {
         if costs.is_empty() {
             return Ok(());
