@@ -208,6 +208,9 @@ fn from_manifest(
     manifest: &Arc<Manifest>,
     cluster: Option<&str>,
 ) -> Wanted {
+    if let Some(reason) = &manifest.rejection {
+        document = Err(reason.clone());
+    }
     if let Ok(document) = &mut document {
         let cluster = cluster.unwrap_or_default().to_owned();
         document.labels.insert(labels::SOURCE_CLUSTER.to_owned(), cluster);

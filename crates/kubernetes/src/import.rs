@@ -156,7 +156,7 @@ impl<'a> Importer<'a> {
             }
 
             let (_, (namespace, _), _) = source;
-            let is_tenant = !namespace.is_empty() && !self.watcher.placement.is_system(namespace);
+            let is_tenant = self.watcher.placement.is_tenant(namespace);
             let is_retry =
                 last.is_some_and(|last| last.result.is_err() && Arc::ptr_eq(&last.wanted, wanted));
             let writes = writes.entry(namespace).or_default();

@@ -2,6 +2,7 @@
 //! and does not depend on the control plane, so pods can be created while that is down.
 
 mod certificates;
+mod limits;
 pub(crate) mod pod;
 pub(crate) mod probes;
 
@@ -15,7 +16,7 @@ use clap::Args;
 use higuma_model::{ClusterName, DEFAULT_QUOTA_BYTES, Kind, Principal, QuotaSetting, Quotas, Role};
 use higuma_serve::axum::extract::{DefaultBodyLimit, State};
 use higuma_serve::axum::routing::{get, post};
-use higuma_serve::axum::{Json, Router};
+use higuma_serve::axum::{Json, Router, middleware};
 use higuma_serve::{ClientAuth, HttpServer, Tasks, Transport, flags, listen};
 use kube::Client;
 use kube::api::DynamicObject;
@@ -124,6 +125,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
             .route("/inject", post(inject))
             .route("/validate", post(validate))
             .route("/workload", post(check_workload))
+            .layer(middleware::from_fn_with_state(limits::Limits::new(), limits::enforce))
             .route("/ready", get(async || "ready\n"))
             .layer(DefaultBodyLimit::max(MAX_REVIEW_BYTES))
             .with_state(injector);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use higuma_model::{Labels, labels};
+use higuma_model::{Labels, Metric, labels};
 use kube::api::DynamicObject;
 use serde_json::Value;
 
@@ -24,6 +24,16 @@ pub(crate) trait Retained: Sized + PartialEq + Send + Sync + 'static {
     /// Returns `None` for an object that counts as absent.
     fn parse(object: DynamicObject) -> Option<Self>;
 
+    /// Returns what holding the object costs its namespace, if its tenant decides that.
+    fn cost(&self) -> Option<Cost> {
+        None
+    }
+
+    /// Returns what to hold instead if the namespace has no room for the object. `None` counts as absent.
+    fn into_placeholder(self, _reason: String) -> Option<Self> {
+        None
+    }
+
     fn key(object: &DynamicObject) -> ObjectKey {
         let [namespace, name] = [&object.metadata.namespace, &object.metadata.name];
         (
@@ -31,6 +41,20 @@ pub(crate) trait Retained: Sized + PartialEq + Send + Sync + 'static {
             name.as_deref().unwrap_or_default().into(),
         )
     }
+}
+
+/// An amount of one of a namespace's quotas.
+#[derive(Clone, Copy)]
+pub(crate) struct Cost {
+    pub(crate) metric: Metric,
+    pub(crate) amount: u64,
+}
+
+/// Estimates the memory of labels or annotations.
+fn label_bytes(maps: &[&Labels]) -> u64 {
+    const ENTRY_BYTES: usize = 100;
+    let entries = maps.iter().copied().flatten();
+    entries.map(|(key, value)| (ENTRY_BYTES + key.len() + value.len()) as u64).sum()
 }
 
 /// Returns the annotations that Kuma or Higuma defines, except those that the injector adds.
@@ -85,6 +109,13 @@ impl Pod {
 }
 
 impl Retained for Pod {
+    fn cost(&self) -> Option<Cost> {
+        Some(Cost {
+            metric: Metric::Storage,
+            amount: label_bytes(&[&self.labels, &self.annotations]),
+        })
+    }
+
     fn parse(DynamicObject { metadata, data, .. }: DynamicObject) -> Option<Self> {
         let (spec, status) = (&data["spec"], &data["status"]);
         if matches!(text(&status["phase"]), "Succeeded" | "Failed") {
@@ -178,6 +209,15 @@ fn protocol(name: &str) -> Option<&'static str> {
 }
 
 impl Retained for Service {
+    fn cost(&self) -> Option<Cost> {
+        /// The memory of one port, with the documents that are derived from it.
+        const PORT_BYTES: u64 = 8 << 10;
+
+        let labels = label_bytes(&[&self.labels, &self.annotations, &self.selector]);
+        let amount = self.ports.len().max(1) as u64 + labels / PORT_BYTES;
+        Some(Cost { metric: Metric::ServicePorts, amount })
+    }
+
     fn parse(DynamicObject { metadata, data, .. }: DynamicObject) -> Option<Self> {
         let (spec, annotations) = (&data["spec"], own_annotations(metadata.annotations));
         let is_ignored = annotations.get("kuma.io/ignore").and_then(|value| switch(value));
@@ -244,12 +284,30 @@ pub(crate) struct Manifest {
     /// The object without its status, and with only the metadata that affects its meaning.
     pub(crate) value: Value,
     pub(crate) conditions: Value,
+    /// The reason that `value` lacks its content.
+    pub(crate) rejection: Option<String>,
 }
 
 /// The annotation that confirms that a Mesh may turn off its mTLS.
 pub(crate) const DISABLE_MTLS: &str = "higuma.io/disable-mtls";
 
 impl Retained for Manifest {
+    fn cost(&self) -> Option<Cost> {
+        Some(Cost { metric: Metric::Policies, amount: self.value.to_string().len() as u64 })
+    }
+
+    /// Keeps enough to write the object's status, and to know that it has not been deleted.
+    fn into_placeholder(self, reason: String) -> Option<Self> {
+        let metadata = &self.value["metadata"];
+        let metadata =
+            serde_json::json!({"name": metadata["name"], "namespace": metadata["namespace"]});
+        Some(Self {
+            value: serde_json::json!({"metadata": metadata}),
+            rejection: Some(reason),
+            ..self
+        })
+    }
+
     fn parse(DynamicObject { metadata, mut data, .. }: DynamicObject) -> Option<Self> {
         let conditions =
             data.as_object_mut()?.remove("status").unwrap_or_default()["conditions"].clone();
@@ -261,6 +319,6 @@ impl Retained for Manifest {
             "annotations": {DISABLE_MTLS: confirmed},
         });
         let generation = metadata.generation.unwrap_or_default();
-        Some(Self { uid: metadata.uid?, generation, value: data, conditions })
+        Some(Self { uid: metadata.uid?, generation, value: data, conditions, rejection: None })
     }
 }

@@ -93,6 +93,12 @@ impl Placement {
         namespace == self.namespace || others.iter().any(|other| other == namespace)
     }
 
+    /// Returns whether quotas apply to the objects of a namespace, which is empty for cluster-scoped ones.
+    pub(crate) fn is_tenant(&self, namespace: &str) -> bool {
+        let is_global_namespace = self.global_namespace.as_deref() == Some(namespace);
+        !namespace.is_empty() && !is_global_namespace && !self.is_system(namespace)
+    }
+
     /// Returns the author of a document from this cluster.
     pub(crate) fn principal(&self, document: &Document) -> Principal {
         Principal::of_imported(document, self.namespaces.namespace_capabilities)
@@ -104,8 +110,7 @@ impl Placement {
     /// Fails if the object cannot take effect where it is, or has invalid metadata.
     pub(crate) fn resource(&self, kind: Kind, object: &Value) -> Option<Result<Document, String>> {
         let (metadata, namespace) = (&object["metadata"], text(&object["metadata"]["namespace"]));
-        let is_global_namespace = self.global_namespace.as_deref() == Some(namespace);
-        let is_system = namespace.is_empty() || is_global_namespace || self.is_system(namespace);
+        let is_system = !self.is_tenant(namespace);
         // Resources take these names to mean the system namespace, so no application can use them.
         let is_usual_name = SYSTEM_NAMESPACES.contains(&namespace);
         let is_application = !is_system && !is_usual_name;

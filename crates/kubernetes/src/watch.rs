@@ -1,7 +1,9 @@
 //! The watches that keep a [`Cluster`] up to date.
 
+mod usage;
+
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -11,6 +13,7 @@ use higuma_model::{Backoff, Kind, Role};
 use higuma_serve::Readiness;
 use imbl::OrdMap;
 use kube::Client;
+use kube::api::DynamicObject;
 use kube::runtime::watcher::{self, Event};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -23,9 +26,13 @@ use crate::objects::Retained;
 use crate::placement::Placement;
 use crate::token::ISSUER_FIELD;
 use crate::{crd, manifest};
+use usage::Usage;
 
-/// Objects per page of a list. A page is in memory as JSON, at about 50 kB for each pod.
-const PAGE_SIZE: u32 = 100;
+/// Objects per page of a list. A page is in memory as JSON, at about 50 kB for each pod, and up to 10 MB
+/// for a tenant's largest objects.
+const PAGE_SIZE: u32 = 25;
+/// Interval between attempts to fetch an object that its namespace had no room for.
+const OMITTED_INTERVAL: Duration = Duration::from_secs(1);
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(3);
 /// How long a watch must stay up to reset its backoff. A successful list proves nothing, because a
@@ -45,6 +52,7 @@ pub struct Watcher {
     pub(crate) client: Client,
     pub(crate) placement: Arc<Placement>,
     cluster: watch::Sender<Cluster>,
+    usage: Arc<Mutex<Usage>>,
 }
 
 impl Watcher {
@@ -54,7 +62,7 @@ impl Watcher {
     /// Fails if the process has no Kubernetes credentials.
     pub async fn new(placement: Placement) -> anyhow::Result<Self> {
         let (client, cluster) = (api::client().await?, watch::Sender::default());
-        Ok(Self { client, placement: Arc::new(placement), cluster })
+        Ok(Self { client, placement: Arc::new(placement), cluster, usage: Arc::default() })
     }
 
     pub fn placement(&self) -> &Placement {
@@ -108,6 +116,7 @@ impl Watcher {
     ) -> Infallible {
         let start = || watcher::watcher(of.api(&self.client, namespace), config.clone()).boxed();
         let mut events = start();
+        let mut fitting = self.fetch_fitting(&of).boxed();
         let mut listed = OrdMap::new();
         let mut listed_from: Option<Arc<str>> = None;
         let mut watching_since: Option<Instant> = None;
@@ -115,7 +124,14 @@ impl Watcher {
         let mut has_warned = false;
 
         loop {
-            let event = match events.next().await.expect("invariant: a watcher never ends") {
+            let event = tokio::select! {
+                event = events.next() => event.expect("invariant: a watcher never ends"),
+                object = &mut fitting, if watching_since.is_some() => {
+                    fitting = self.fetch_fitting(&of).boxed();
+                    Ok(Event::Apply(object))
+                }
+            };
+            let event = match event {
                 Ok(event) => event,
                 Err(error) => {
                     if watching_since.take().is_some_and(|since| since.elapsed() >= STABLE_AFTER) {
@@ -143,11 +159,13 @@ impl Watcher {
             let (key, item) = match event {
                 Event::Init => {
                     listed.clear();
+                    watching_since = None;
+                    self.usage().release_all(of.kind());
                     continue;
                 }
                 Event::InitApply(object) => {
                     let key = T::key(&object);
-                    listed.extend(T::parse(object).map(|item| (key, Arc::new(item))));
+                    listed.extend(self.retain(&of, object).map(|item| (key, item)));
                     continue;
                 }
                 Event::InitDone => {
@@ -158,8 +176,12 @@ impl Watcher {
                     watching_since = Some(Instant::now());
                     continue;
                 }
-                Event::Apply(object) => (T::key(&object), T::parse(object).map(Arc::new)),
-                Event::Delete(object) => (T::key(&object), None),
+                Event::Apply(object) => (T::key(&object), self.retain(&of, object)),
+                Event::Delete(object) => {
+                    let key = T::key(&object);
+                    self.usage().release(of.kind(), &key);
+                    (key, None)
+                }
             };
 
             self.cluster.send_if_modified(|state| {
@@ -172,6 +194,44 @@ impl Watcher {
                 }
                 is_changed
             });
+        }
+    }
+
+    fn usage(&self) -> MutexGuard<'_, Usage> {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns what to hold of an object, within the quotas of its namespace.
+    fn retain<T: Retained>(&self, of: &Type, object: DynamicObject) -> Option<Arc<T>> {
+        let key = T::key(&object);
+        let version = object.metadata.resource_version.clone();
+        self.usage().release(of.kind(), &key);
+
+        let item = T::parse(object)?;
+        let Some(cost) = item.cost() else { return Some(Arc::new(item)) };
+        let Err(error) = self.usage().charge(&self.placement, of.kind(), &key, cost, version)
+        else {
+            return Some(Arc::new(item));
+        };
+
+        let (namespace, name) = key;
+        tracing::warn!(kind = of.kind(), %namespace, %name, %error, "skipped an object");
+        item.into_placeholder(error.to_string()).map(Arc::new)
+    }
+
+    /// Waits until an omitted object fits, and fetches it. If it has changed, the watch delivers it instead.
+    async fn fetch_fitting(&self, of: &Type) -> DynamicObject {
+        let next = || self.usage().next_fitting(&self.placement, of.kind());
+        loop {
+            if let Some(key @ (namespace, name)) = &next().map(|(key, _)| key) {
+                let api = of.api(&self.client, namespace);
+                if let Ok(Ok(object)) = tokio::time::timeout(REQUEST_TIMEOUT, api.get(name)).await
+                    && next() == Some((key.clone(), object.metadata.resource_version.clone()))
+                {
+                    return object;
+                }
+            }
+            tokio::time::sleep(OMITTED_INTERVAL).await;
         }
     }
 

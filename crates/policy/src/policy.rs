@@ -33,7 +33,7 @@ pub enum BackendName {
 pub(crate) struct References {
     /// The subsets that it routes to. The service `*` stands for the outbound's own.
     pub(crate) subsets: BTreeSet<Destination>,
-    /// The services that it routes to.
+    /// The services that one item routes to, until they are moved to that item.
     pub(crate) backends: BTreeSet<BackendName>,
     /// The tag sets of instances that its retries avoid.
     pub(crate) omitted_hosts: BTreeSet<Tags>,
@@ -58,6 +58,10 @@ pub(crate) struct Order {
 
 /// The size up to which a policy can be repeated for every destination of its owner's own proxies.
 pub(crate) const UNCHARGED_BYTES: usize = 8 << 10;
+
+/// A legacy route with more destinations counts as one for any service, instead of pairing each of them
+/// with each backend.
+const MAX_REDIRECTED_SERVICES: usize = 16;
 
 /// A parsed and validated policy.
 #[derive(Debug)]
@@ -127,9 +131,13 @@ impl Policy {
             role.check_scope(canonical, &requirements)?;
         }
 
-        let Items { to, inbound, whole } = Items::parse(kind, canonical);
+        let Items { mut to, inbound, whole } = Items::parse(kind, canonical);
         let mut references = References::default();
-        to.iter().for_each(|item| (kind.references)(&item.conf, &mut references));
+        for item in &mut to {
+            (kind.references)(&item.conf, &mut references);
+            item.backends = std::mem::take(&mut references.backends);
+        }
+
         let has_valid_top = !parsed.violations.iter().any(|v| v.field.starts_with("targetRef"));
         let (name, stored_name) = (meta.name.into(), meta.stored_name.into());
         Ok(Self {
@@ -199,9 +207,22 @@ impl Policy {
     /// Returns each pair of a called service, which may be [`ANY_SERVICE`], and another service to
     /// which the policy may send its traffic.
     pub fn redirections(&self) -> impl Iterator<Item = (&str, BackendName)> {
-        let called = move || self.destination_names().unwrap_or_else(|| vec![ANY_SERVICE]);
-        self.references.backends.iter().flat_map(move |backend| {
-            called().into_iter().filter_map(move |name| match backend {
+        self.to.iter().flat_map(|item| self.item_redirections(item))
+    }
+
+    fn item_redirections<'a>(
+        &'a self,
+        item: &'a Item,
+    ) -> impl Iterator<Item = (&'a str, BackendName)> {
+        let called = if self.kind.is_legacy() {
+            service_names(&self.destinations).filter(|names| names.len() <= MAX_REDIRECTED_SERVICES)
+        } else {
+            let name = item.target.kind.service_kind().and_then(|_| item.target.display_name());
+            name.map(|name| vec![name])
+        };
+
+        called.unwrap_or_else(|| vec![ANY_SERVICE]).into_iter().flat_map(move |name| {
+            item.backends.iter().filter_map(move |backend| match backend {
                 // A MeshService is usually named after its tag, and has the same permissions.
                 BackendName::Tag(tag) => (**tag != *name).then(|| (name, backend.clone())),
                 BackendName::Resource(to) => {

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::violation::excerpt;
 
-/// How many times longer aliases can make the scalars of a text.
+/// How many bytes of scalars a byte of text can become, and how many nodes a separator.
 const MAX_EXPANSION: usize = 4;
 /// Allowance for the implicit nodes of a very short text.
 const MIN_BUDGET: usize = 16;
@@ -13,6 +13,11 @@ const MIN_BUDGET: usize = 16;
 #[derive(Debug, thiserror::Error)]
 #[error("is not valid YAML: {0}")]
 pub struct InvalidYaml(String);
+
+/// Counts the characters that can start a node, which bounds the cost of [`parse_yaml`].
+pub(crate) fn separators(text: &str) -> usize {
+    text.bytes().filter(|byte| b",:-[{".contains(byte)).count()
+}
 
 /// Parses `text` with time and memory that are proportional to its length.
 ///
@@ -23,7 +28,7 @@ pub fn parse_yaml(text: &str) -> Result<Value, InvalidYaml> {
     let options = serde_saphyr::options! {
         strict_booleans: true,
         budget: serde_saphyr::budget! {
-            max_nodes: length,
+            max_nodes: MIN_BUDGET + MAX_EXPANSION * separators(text),
             max_total_scalar_bytes: MAX_EXPANSION * length,
         },
     };

@@ -13,7 +13,7 @@ use higuma_api::progress::{Laggard, Notice, Propagation, ZoneProgress};
 use higuma_api::query::{Query, QueryError, RetainedResources, Versions, ZoneHealth};
 use higuma_api::quota::QuotaUsage;
 use higuma_model::spec::ZoneInsight;
-use higuma_model::{Key, Kind, Role, Snapshot, unmatched_references};
+use higuma_model::{Key, Kind, Owner, Role, Snapshot, labels, unmatched_references};
 use higuma_store::{ProbedCluster, WriteError};
 
 use crate::api::{Api, now};
@@ -118,7 +118,11 @@ async fn measure(api: &Api) -> Result<Measurement, ApiError> {
             "every proxy is connected and has accepted its configuration",
             proxies(&propagation),
         ),
-        summarize("resources", "no zone skips a resource", skipped(&propagation)),
+        summarize(
+            "resources",
+            "no zone skips a resource",
+            [skipped(&propagation), unsynced(api, &state)].concat(),
+        ),
         summarize(
             "quotas",
             "no mesh, zone or namespace is near a quota",
@@ -545,6 +549,23 @@ fn skipped(propagation: &Propagation) -> Vec<Finding> {
         finding(Status::Warning, message, "correct or delete it at its owner")
     };
     zones_by_resource.into_iter().map(describe).collect()
+}
+
+/// Finds the resources that an earlier release has stored with a label that keeps them from every zone.
+fn unsynced(api: &Api, state: &Snapshot) -> Vec<Finding> {
+    if api.role != Role::Global {
+        return Vec::new();
+    }
+
+    let mut findings = Vec::new();
+    for resource in state.iter().filter(|resource| resource.owner == Owner::Global) {
+        if resource.labels.get(labels::KDS_SYNC).is_some_and(|value| value == "disabled") {
+            let message = format!("{} is sent to no zone", resource.key);
+            let fix = format!("remove its label {}", labels::KDS_SYNC);
+            findings.push(finding(Status::Warning, message, &fix));
+        }
+    }
+    findings
 }
 
 fn tenant_quotas(api: &Api, state: &Snapshot) -> Vec<Finding> {

@@ -22,6 +22,7 @@ use crate::flags::RunArgs;
 use crate::leader::wait_for_leadership;
 use crate::replica::authn::Principal;
 use crate::replica::connected::{ConnectedProxy, ProxyTable};
+use crate::replica::handshake::{AdmissionError, check_admission};
 use crate::replica::registrar::plan::insight_key;
 use crate::replica::verified::{VerifiedProxy, VerifyError};
 use crate::zone::Zone;
@@ -112,12 +113,25 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
 fn refresh(zone: &Zone, proxy: &ConnectedProxy, may_wait: bool) -> bool {
     let (principal, key) = (proxy.verified.principal(), proxy.verified.key());
     match VerifiedProxy::for_pod(zone, principal, may_wait).filter(|_| !proxy.leaving) {
-        Some(Ok(verified)) => {
-            let has_other_problems = verified.problems() != proxy.verified.problems();
+        Some(Ok(mut verified)) => {
+            let mut is_over_quota = false;
+            if let Err(AdmissionError::Full(error)) =
+                check_admission(zone, &verified.document().unpack())
+            {
+                Arc::make_mut(&mut verified)
+                    .add_problem(format!("the pod's new Services or labels are rejected: {error}"));
+                is_over_quota = true;
+            }
+
+            // The certificate must follow the pod's labels, even if its stored Dataplane cannot.
+            let needs_plan = verified.problems() != proxy.verified.problems()
+                || is_over_quota && verified.document() != proxy.verified.document();
             let awaits_replacement = verified.awaits_replacement();
             zone.connected.update(proxy.stream, verified);
-            has_other_problems.then(|| zone.fanout.replan(key));
-            return awaits_replacement;
+            if needs_plan {
+                zone.fanout.replan(key);
+            }
+            return awaits_replacement || is_over_quota;
         }
         Some(Err(VerifyError::Pod(PodError::Unknown(_)))) => {
             zone.connected.leave(principal, &proxy.instance);

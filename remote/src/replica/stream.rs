@@ -383,8 +383,8 @@ impl ProxyStream {
         if self.session.is_current() || self.session.acked_version() != self.applied {
             self.unconfirmed_ticks = 0;
         }
-        let faults = if nacks.is_empty() && self.faults.is_empty() && self.unconfirmed_ticks > 1 {
-            [STALLED.to_owned()].into()
+        let faults = if nacks.is_empty() && self.unconfirmed_ticks > 1 {
+            [STALLED.to_owned()].into_iter().chain(self.faults.iter().cloned()).collect()
         } else if nacks.is_empty() {
             self.faults.clone()
         } else {

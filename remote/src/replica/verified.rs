@@ -16,7 +16,7 @@ use crate::zone::Zone;
 const RESERVED_LABELS: &str = "higuma.io/";
 
 /// An authenticated caller and a document that its credential covers.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct VerifiedProxy {
     principal: Principal,
     document: PackedDocument,
@@ -96,6 +96,10 @@ impl VerifiedProxy {
             let (principal, document) = (principal.clone(), document.into());
             Ok(Arc::new(Self { principal, document, role, uris, problems, awaits_replacement }))
         }))
+    }
+
+    pub(super) fn add_problem(&mut self, problem: String) {
+        self.problems.push(problem);
     }
 
     pub(super) fn problems(&self) -> &[String] {

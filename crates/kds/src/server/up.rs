@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt};
 use higuma_model::Kind;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tonic::{Status, Streaming};
 
@@ -139,7 +140,16 @@ impl ToGlobalStream {
         let mut last_write = self.global.writers.turn(&self.guard.hello.zone).await;
         let local = self.global.snapshots.borrow().clone();
         self.receiver.set_admission_context(self.global.zones.admission_context());
-        for action in self.receiver.receive(response, &local)? {
+
+        // Validation can take seconds, which must not hold up Raft or the other zones. The simulation
+        // has a single thread.
+        let receive = || self.receiver.receive(response, &local);
+        let actions = match Handle::current().runtime_flavor() {
+            RuntimeFlavor::CurrentThread => receive(),
+            _ => tokio::task::block_in_place(receive),
+        };
+
+        for action in actions? {
             match action {
                 Action::Reply(request) => self.out.push_back(*request),
                 Action::Apply(batch) => {

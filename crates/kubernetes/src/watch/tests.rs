@@ -90,6 +90,7 @@ async fn watch_under(fault: Fault) -> ApiServer {
     let server = Arc::new(Mutex::new(server));
     let router: Router = Router::new().fallback(respond).with_state(Arc::clone(&server));
     let watcher = Watcher {
+        usage: Default::default(),
         client: Client::new(router, "default"),
         placement: Arc::new(Placement::new(Role::Global, "mesh-system".to_owned(), &[])),
         cluster: watch::Sender::default(),

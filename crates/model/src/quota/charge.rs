@@ -8,11 +8,14 @@ use serde::de::DeserializeOwned;
 
 use super::{Account, Metric, QuotaScope};
 use crate::admission::application_namespace;
-use crate::spec::{SERVICE_TAG, Tags};
+use crate::spec::{ClusterService, SERVICE_TAG, Tags};
 use crate::{Audience, Author, Key, Kind, Labels, Owner, Resource, labels};
 
 /// What storing and indexing a resource costs besides its content, so that small ones are not free.
 const OVERHEAD_BYTES: u64 = 256;
+
+/// Parsing and checking Envoy messages in YAML costs this many times more than other policies.
+const PATCH_WEIGHT: u64 = 8;
 
 /// What a resource adds to one account.
 #[derive(Debug)]
@@ -40,7 +43,7 @@ pub(super) fn charges(resource: &Resource) -> Vec<Charge> {
     let account =
         |scope, name: &str| Account { owner: resource.owner.clone(), scope, name: name.into() };
 
-    let common = common_items(resource);
+    let mut common = common_items(resource);
     let mut charges = Vec::new();
     if let Owner::Zone(zone) = &resource.owner {
         let account = account(QuotaScope::Zone, zone);
@@ -56,10 +59,15 @@ pub(super) fn charges(resource: &Resource) -> Vec<Charge> {
         charges.push(Charge { account, items: [common, namespace_items(resource)].concat() });
     } else if resource.key.kind() == Kind::Dataplane {
         let mesh = resource.key.mesh();
-        for Tagged { tags, .. } in parse::<Dataplane>(resource).networking.inbound {
+        let Networking { inbound, gateway } = parse::<Dataplane>(resource).networking;
+        for Tagged { tags, .. } in inbound.into_iter().chain(gateway) {
             let Some(service) = tags.get(SERVICE_TAG) else { continue };
             let account = account(QuotaScope::Service, &format!("{mesh}/{service}"));
-            charges.push(Charge { account, items: subsets(mesh, service, &tags).collect() });
+
+            // The first service pays for the storage.
+            let mut items = std::mem::take(&mut common);
+            items.extend(subsets(mesh, service, &tags));
+            charges.push(Charge { account, items });
         }
     } else if let Some(mesh) = resource.key.owning_mesh()
         && is_charged_to_mesh(resource)
@@ -94,7 +102,9 @@ fn common_items(resource: &Resource) -> Vec<Item> {
     let kind = resource.key.kind();
     let mut items = vec![Item::Amount(Metric::Storage, stored_bytes(resource))];
     if kind.info().policy.is_some() {
-        items.push(Item::Amount(Metric::Policies, stored_bytes(resource)));
+        let is_patch = matches!(kind, Kind::MeshProxyPatch | Kind::ProxyTemplate);
+        let weight = if is_patch { PATCH_WEIGHT } else { 1 };
+        items.push(Item::Amount(Metric::Policies, weight * stored_bytes(resource)));
     }
 
     let ports = match kind {
@@ -152,6 +162,11 @@ fn namespace_items(resource: &Resource) -> Vec<Item> {
     let mesh = resource.key.mesh();
     let mut items = Vec::new();
 
+    if resource.key.kind() == Kind::ClusterService {
+        let ports = parse::<ClusterService>(resource).ports.len();
+        items.push(Item::Amount(Metric::ServicePorts, ports as u64));
+    }
+
     if resource.key.kind() == Kind::Dataplane {
         for Tagged { tags, .. } in parse::<Dataplane>(resource).networking.inbound {
             let Some(service) = tags.get(SERVICE_TAG) else { continue };
@@ -190,9 +205,10 @@ struct Dataplane {
 #[serde(default)]
 struct Networking {
     inbound: Vec<Tagged>,
+    gateway: Option<Tagged>,
 }
 
-/// An inbound, or an entry of `availableServices`.
+/// An inbound, a gateway, or an entry of `availableServices`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Tagged {

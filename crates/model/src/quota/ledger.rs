@@ -6,7 +6,7 @@ use imbl::OrdMap;
 
 use super::charge::{Charge, Item, charges};
 use super::{Account, Metric, QuotaScope, Quotas, quota_remedy, without_reserve};
-use crate::{Principal, Resource};
+use crate::{Audience, Principal, Resource};
 
 /// Growth that is always allowed for a registered proxy, so that its health can change, and a newer
 /// control plane can add a label.
@@ -136,7 +136,13 @@ impl Ledger {
 
         let is_registered_proxy = principal == Principal::Proxy && old.is_some();
         let slack = if is_registered_proxy { PROXY_SLACK_BYTES } else { 0 };
-        let limit = quotas.unreserved_total();
+
+        // A zone's proxies and insights must leave room for what calls between zones depend on.
+        let is_informational = principal == Principal::Zone && new.audience == Audience::None;
+        let usable =
+            |storage: u64| if is_informational { without_reserve(storage) } else { storage };
+
+        let limit = usable(quotas.unreserved_total());
         if principal != Principal::Administrator && next.bytes > limit.max(self.bytes + slack) {
             let amount = next.bytes;
             return Err(QuotaExceeded { account: None, metric: Metric::Storage, amount, limit });
@@ -146,6 +152,7 @@ impl Ledger {
         for Charge { account, .. } in charges.into_iter().rev() {
             for metric in Metric::ALL {
                 let Some(limit) = limit_for(principal, quotas, &account, metric) else { continue };
+                let limit = if metric == Metric::Storage { usable(limit) } else { limit };
                 let slack = if metric == Metric::Storage { slack } else { 0 };
                 let amount = next.amount(&account, metric);
                 if amount > limit.max(self.amount(&account, metric) + slack) {

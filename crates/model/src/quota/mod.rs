@@ -74,6 +74,8 @@ pub enum Metric {
     Services,
     /// Ports of MeshServices, MeshMultiZoneServices and external services, which cost the same.
     MeshServices,
+    /// TCP ports of Kubernetes Services, whether or not they have pods in the mesh.
+    ServicePorts,
     /// Distinct tags and tag sets of services. Each is a cluster in the zone's ingresses.
     Subsets,
     /// Distinct tag sets that retries avoid. All matching endpoints of the mesh are labeled with each.
@@ -92,12 +94,13 @@ pub enum Metric {
 }
 
 impl Metric {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Storage,
         Self::Policies,
         Self::Shared,
         Self::Services,
         Self::MeshServices,
+        Self::ServicePorts,
         Self::Subsets,
         Self::OmittedHosts,
         Self::VirtualOutbounds,
@@ -114,6 +117,7 @@ impl Metric {
             Self::Shared => "shared",
             Self::Services => "services",
             Self::MeshServices => "mesh-services",
+            Self::ServicePorts => "service-ports",
             Self::Subsets => "subsets",
             Self::OmittedHosts => "omitted-hosts",
             Self::VirtualOutbounds => "virtual-outbounds",
@@ -165,7 +169,8 @@ const fn default_limit(scope: QuotaScope, metric: Metric, total: u64) -> Option<
         (QuotaScope::Zone, Metric::Ingresses) => 24,
         (QuotaScope::Zone, Metric::Changes) => 1_200,
 
-        (QuotaScope::Namespace, Metric::Storage) => 32 * MIB,
+        (QuotaScope::Namespace | QuotaScope::Service, Metric::Storage) => 32 * MIB,
+        (QuotaScope::Namespace, Metric::ServicePorts) => 2_000,
         (QuotaScope::Namespace, Metric::Policies) => MIB / 2,
         (QuotaScope::Namespace, Metric::Services | Metric::MeshServices) => 200,
         (QuotaScope::Namespace | QuotaScope::Service, Metric::Subsets) => 4_000,

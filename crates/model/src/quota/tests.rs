@@ -2,7 +2,7 @@ use serde_json::json;
 
 use super::*;
 use crate::testing::{self, dataplane};
-use crate::{Capabilities, Key, Kind, Labels, Principal, Resource, Spec, labels};
+use crate::{Audience, Capabilities, Key, Kind, Labels, Principal, Resource, Spec, labels};
 
 const NAMESPACE: Principal = Principal::Namespace(Capabilities::NONE);
 const USER: Principal = Principal::User(Capabilities::NONE);
@@ -179,4 +179,20 @@ fn mesh_cannot_multiply_host_name_templates_by_servers() {
         let error = fill(&mut Ledger::default(), Quotas::DEFAULT, USER, &resource);
         assert!(error.contains(metric), "{error}");
     }
+}
+
+#[test]
+fn proxies_cannot_displace_the_ingress_of_their_zone() {
+    let quotas = quotas("zone.storage=64KiB,service.storage=16KiB");
+    let proxy = dataplane("evil").inbound(80).resource(Owner::zone("east"), 1);
+    let proxy = Resource { audience: Audience::None, ..proxy };
+
+    let mut ledger = Ledger::default();
+    let error = fill(&mut ledger, &quotas, Principal::Proxy, &proxy);
+    assert!(error.starts_with("service default/"), "{error}");
+
+    fill(&mut ledger, &quotas, Principal::Zone, &proxy);
+    let shared =
+        Resource { audience: Audience::AllExcept(Owner::zone("east")), ..policy(None, 4000) };
+    ledger.charge(&quotas, Principal::Zone, None, &shared).unwrap();
 }

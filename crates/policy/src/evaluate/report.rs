@@ -8,6 +8,9 @@ use serde_json::Value;
 use crate::plan::{Client, RuleId};
 use crate::policy::PolicyName;
 
+/// Beyond this many notes, a report keeps only the first of each policy and severity.
+const MAX_DETAILED_NOTES: usize = 64;
+
 /// The findings of evaluating one inbound or outbound.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
@@ -24,7 +27,15 @@ impl Report {
 
     pub(super) fn note(&mut self, policy: &PolicyName, severity: Severity, message: String) {
         let note = Note { policy: policy.clone(), severity, message };
-        if !self.notes.contains(&note) {
+        let is_repeated = if self.notes.len() < MAX_DETAILED_NOTES {
+            self.notes.contains(&note)
+        } else {
+            self.notes
+                .iter()
+                .rev()
+                .any(|known| known.severity == severity && known.policy == *policy)
+        };
+        if !is_repeated {
             self.notes.push(note);
         }
     }

@@ -11,7 +11,10 @@ use crate::kind::{Applied, Conf, PolicyType, Section, Shape, Usage};
 use crate::plan::{Operation, Patch, PatchChange, PatchTarget, ProxySettings};
 use crate::tags::Tags;
 use crate::violation::{Field, path};
-use crate::yaml::parse_yaml;
+use crate::yaml::{parse_yaml, separators};
+
+/// The most YAML in the values of one policy, like the limit on the elements of a resource.
+const MAX_SEPARATORS: usize = 16_384;
 
 /// The changes. A change that Envoy rejects is reported and skipped.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -198,7 +201,26 @@ impl<O: Copy + Into<Operation>> Modification<O> {
             .ok_or_else(|| (String::new(), reason.to_owned()))
     }
 
-    pub(super) fn validate(&self, at: &Field<'_>) {
+    /// Validates the list at `field`.
+    pub(super) fn validate_all(all: &[Self], at: &Field<'_>, field: &'static str) {
+        let values = all.iter().filter_map(|modification| {
+            let (_, _, change) = modification.only().ok()?;
+            change.value.as_deref()
+        });
+        if values.map(separators).sum::<usize>() > MAX_SEPARATORS {
+            let reason = format!(
+                "the values can have at most {MAX_SEPARATORS} of the YAML separators , : - [ and {{ \
+                 in total: split the policy"
+            );
+            return at.field(field).reject(reason);
+        }
+
+        for (at, modification) in at.each(field, all) {
+            modification.validate(&at);
+        }
+    }
+
+    fn validate(&self, at: &Field<'_>) {
         let parsed = self.only().and_then(|(name, target, change)| {
             change.parse(target).map_err(|(field, reason)| (path::join(name, &field), reason))
         });
@@ -226,8 +248,7 @@ impl<O: Copy + Into<Operation>> Modification<O> {
 
 impl Conf for MeshProxyPatch {
     fn validate(&self, _: Usage, at: &Field<'_>) {
-        at.each("appendModifications", &self.append_modifications)
-            .for_each(|(at, it)| it.validate(&at));
+        Modification::validate_all(&self.append_modifications, at, "appendModifications");
     }
 }
 

@@ -1,7 +1,10 @@
 //! The configurations in a policy's spec.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
+use super::BackendName;
 use crate::client_match::ClientMatch;
 use crate::kind::{PolicyKind, Shape, items, part};
 use crate::plan::Client;
@@ -16,6 +19,8 @@ pub(crate) struct Item {
     /// The clients of an inbound item. Never empty for one.
     pub(crate) clients: Vec<Client>,
     pub(crate) conf: Value,
+    /// The services that a `to` item routes to.
+    pub(super) backends: BTreeSet<BackendName>,
 }
 
 /// The items for outbounds, inbounds and whole proxies.
@@ -65,7 +70,7 @@ fn outbound(spec: &Value, is_inline: bool) -> Vec<Item> {
     let to = items(&spec["to"]).iter().map(|item| {
         let mut conf = if is_inline { item.clone() } else { item["default"].clone() };
         conf.as_object_mut().map(|fields| fields.shift_remove("targetRef"));
-        Item { target: part(&item["targetRef"]), clients: Vec::new(), conf }
+        Item { target: part(&item["targetRef"]), conf, ..Item::default() }
     });
     to.collect()
 }

@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use higuma_kubernetes::POD_UID_LABEL;
 use higuma_model::resource::labels;
-use higuma_model::spec::{DataplaneInsight, DiscoverySubscription, Presence};
+use higuma_model::spec::{
+    Dataplane, DataplaneInsight, DiscoverySubscription, Presence, SERVICE_TAG,
+};
 use higuma_model::vip::Services;
 use higuma_model::{
     Admission, Check, Document, Draft, Key, Kind, KindSpec, Labels, Loopback, Operation, Quotas,
-    RequestId, Resource, Role, Snapshot, Timestamp, rfc3339,
+    Rejection, RequestId, Resource, Role, Snapshot, Timestamp, rfc3339,
 };
 use serde::Serialize;
 use tokio::time::Instant;
@@ -217,6 +219,38 @@ pub(crate) struct Planner<'a> {
     pub(crate) plan: Plan,
 }
 
+/// Returns what can still be stored of a Dataplane that exceeds a quota, so that its health stays current:
+/// first without its new services, and then also without its new tags.
+fn without_growth(document: Document, stored: &Resource) -> Vec<Document> {
+    let Ok(stored) = stored.decode::<Dataplane>() else { return Vec::new() };
+    let wanted =
+        document.spec.get("networking").and_then(|networking| networking["inbound"].as_array());
+    let Some(wanted) = wanted else { return Vec::new() };
+
+    let mut with_new_tags = Vec::new();
+    let mut with_stored_tags = Vec::new();
+    for inbound in wanted {
+        let service = inbound["tags"][SERVICE_TAG].as_str();
+        let known = stored.networking.inbound.iter().find(|known| {
+            inbound["port"] == known.port
+                && known.tags.get(SERVICE_TAG).map(String::as_str) == service
+        });
+        let Some(known) = known else { continue };
+
+        let mut inbound = inbound.clone();
+        with_new_tags.push(inbound.clone());
+        inbound["tags"] = serde_json::json!(known.tags);
+        with_stored_tags.push(inbound);
+    }
+
+    let with_inbounds = |inbounds: Vec<serde_json::Value>| {
+        let mut document = document.clone();
+        document.spec["networking"]["inbound"] = inbounds.into();
+        document
+    };
+    vec![with_inbounds(with_new_tags), with_inbounds(with_stored_tags)]
+}
+
 impl Planner<'_> {
     fn register(&mut self, key: &Key, proxy: &ConnectedProxy) {
         let snapshot = &self.snapshot.subset(&[key, &Key::mesh_resource(key.mesh())]);
@@ -235,26 +269,23 @@ impl Planner<'_> {
             // A pod's document may be a copy of the stored one.
             document.labels.remove(labels::STARTING);
         }
-        match admission.register(document) {
-            Ok(admitted) => {
-                if let Some(transaction) = admitted.transaction {
-                    let operations = &transaction.operations;
-                    // Each proxy fit the quota when its stream opened, but together they may not.
-                    let quotas = self.context.quotas;
-                    if let Err(error) = self.snapshot.charge(quotas, &role.owner(), operations) {
-                        self.replan_at(key, self.context.now + QUOTA_RETRY_DELAY);
-                        return tracing::warn!(proxy = %key, %error, "failed to register proxy");
-                    }
-                    self.require_unchanged(key.clone());
-                    self.plan.checks.extend(transaction.checks);
-                    self.plan.operations.extend(transaction.operations);
-                }
-            }
-            Err(error) => {
-                tracing::warn!(proxy = %key, %error, "connected proxy no longer passes admission");
-                return;
+
+        // Each proxy fit the quota when its stream opened, but together they may not, and a pod can grow.
+        let mut result = self.put_proxy(&admission, document.clone());
+        if let Err(Rejection::QuotaExceeded(error)) = &result {
+            tracing::warn!(proxy = %key, %error, "proxy exceeds a quota");
+            self.replan_at(key, self.context.now + QUOTA_RETRY_DELAY);
+
+            let Some(stored) = snapshot.get(key) else { return };
+            for smaller in without_growth(document, stored) {
+                result = result.or_else(|_| self.put_proxy(&admission, smaller));
             }
         }
+        if let Err(error) = result {
+            tracing::warn!(proxy = %key, %error, "connected proxy no longer passes admission");
+            return;
+        }
+
         if key.kind() != Kind::Dataplane {
             return;
         }
@@ -266,6 +297,21 @@ impl Planner<'_> {
         };
         let insight = DataplaneInsight { subscriptions: vec![subscription], mtls: None };
         self.put(key.mesh(), key.name(), &insight);
+    }
+
+    fn put_proxy(
+        &mut self,
+        admission: &Admission<'_>,
+        document: Document,
+    ) -> Result<(), Rejection> {
+        let key = document.key();
+        let Some(transaction) = admission.register(document)?.transaction else { return Ok(()) };
+        self.snapshot.charge(self.context.quotas, &self.role.owner(), &transaction.operations)?;
+
+        self.require_unchanged(key);
+        self.plan.checks.extend(transaction.checks);
+        self.plan.operations.extend(transaction.operations);
+        Ok(())
     }
 
     /// Returns a proxy's document with application health applied. After a restart, uses the stored

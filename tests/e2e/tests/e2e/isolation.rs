@@ -310,7 +310,7 @@ async fn slow_health_check_does_not_freeze_the_egress() -> Result<()> {
         json!({"type": "MeshExternalService", "name": name, "spec": spec}).to_string()
     };
     let check = |kind: &str, name: &str| {
-        let conf = json!({"initialJitter": "500h", "timeout": "1s", "tcp": {}});
+        let conf = json!({"initialJitter": "500h", "timeout": "1s", "tcp": {}, "http": {}});
         let to = json!({"targetRef": {"kind": kind, "name": name}, "default": conf});
         json!({"type": "MeshHealthCheck", "name": name, "spec": {"to": [to]}}).to_string()
     };

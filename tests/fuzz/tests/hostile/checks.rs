@@ -1,7 +1,7 @@
 //! What must hold after every step of an attack.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use higuma_model::spec::{SERVICE_TAG, ZoneIngress};
@@ -60,14 +60,14 @@ impl Bystanders {
         Self { allowed, denied, action: Action::Allow }
     }
 
-    /// Reverses the permission, checks every bystander, and returns how long the change took.
+    /// Reverses the permission, checks every bystander, and returns the CPU time of the change.
     pub(crate) fn check(&mut self, system: &mut System, attacker: Attacker) -> Duration {
         self.action = if self.action == Action::Allow { Action::Deny } else { Action::Allow };
         let expected = if self.action == Action::Allow { &self.allowed } else { &self.denied };
 
-        let start = Instant::now();
+        let start = cpu_time();
         let actual = set_permission(system, self.action);
-        let time = start.elapsed();
+        let time = cpu_time() - start;
 
         assert_eq!(actual.other_mesh, expected.other_mesh, "a proxy of another mesh has changed");
         if attacker != Attacker::PrivilegedRole {
@@ -170,6 +170,17 @@ fn assert_zone_is_within_quotas(system: &System) {
     assert!(bytes <= limit(Metric::Shared), "east stores {bytes} bytes for north");
     let services = services.len() as u64;
     assert!(services <= limit(Metric::Services), "east indexes {services} services of north");
+}
+
+/// Returns the CPU time of this thread, which other processes do not affect.
+fn cpu_time() -> Duration {
+    /// The length of a clock tick in `/proc`.
+    const TICK: Duration = Duration::from_millis(10);
+
+    let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+    let (_, fields) = stat.rsplit_once(')').unwrap();
+    let user_and_system = fields.split_whitespace().skip(11).take(2);
+    user_and_system.map(|ticks| TICK * ticks.parse::<u32>().unwrap()).sum()
 }
 
 fn peak_memory_bytes() -> u64 {

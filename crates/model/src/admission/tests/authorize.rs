@@ -279,3 +279,14 @@ fn namespaced_permission_cannot_select_an_external_service() {
     let rejection = put_as(&with_mesh(), Principal::Administrator, &in_namespace(permission));
     assert_eq!(invalid(rejection.unwrap_err())[0].0, "spec.targetRef.kind");
 }
+
+#[test]
+fn patch_cannot_hide_elements_in_yaml() {
+    let value = format!("metadata: {{filterMetadata: {{a: {{b: [{}]}}}}}}", "{a},".repeat(5000));
+    let change = json!({"cluster": {"operation": "Patch", "value": value}});
+    let patch =
+        resource("MeshProxyPatch", json!({"default": {"appendModifications": vec![change; 2]}}));
+
+    let error = put_as(&with_mesh(), Principal::Administrator, &patch).unwrap_err();
+    assert!(error.to_string().contains("YAML separators"), "{error}");
+}

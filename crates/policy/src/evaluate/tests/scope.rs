@@ -216,3 +216,16 @@ fn producer_cannot_exhaust_client_memory_with_retries() {
         assert_eq!(Policy::new(kind, meta, &spec.to_string().into()).is_ok(), count == 1000);
     }
 }
+
+#[test]
+fn route_redirects_each_service_only_to_the_backends_of_its_item() {
+    let item = |name: &str| {
+        let rule =
+            format!("{{default: {{backendRefs: [{{kind: MeshService, name: new-{name}}}]}}}}");
+        format!("{{targetRef: {{kind: MeshService, name: {name}}}, rules: [{rule}]}}")
+    };
+    let route = format!("MeshTCPRoute a: {{to: [{}, {}]}}", item("db"), item("cache"));
+
+    let fixture = Fixture::new(&[&route]);
+    assert_eq!(fixture.policies.values().next().unwrap().redirections().count(), 2);
+}

@@ -64,7 +64,7 @@ impl Conf for ProxyTemplate {
             "imports",
             "must list default-proxy; an empty configuration is not supported",
         );
-        at.each("modifications", &self.modifications).for_each(|(at, it)| it.validate(&at));
+        Modification::validate_all(&self.modifications, at, "modifications");
     }
 }
 

@@ -318,3 +318,24 @@ fn replans_only_dependent_proxies() {
         assert!(fixture.state.settled_vips.is_some(), "no service was added or removed");
     }
 }
+
+#[test]
+fn proxy_over_its_quota_keeps_its_stored_services_current() {
+    use serde_json::json;
+
+    let proxy = || dataplane("web-1").tag(SERVICE_TAG, "web").inbound(80);
+    let mut document = proxy().document();
+    document.spec["networking"]["inbound"] = json!([
+        {"port": 80, "state": "NotReady", "tags": {SERVICE_TAG: "web", "quarantine": "yes"}},
+        {"port": 81, "tags": {SERVICE_TAG: "new"}},
+    ]);
+
+    let smaller = without_growth(document, &proxy().resource(Owner::zone("east"), 1));
+    assert_eq!(smaller.len(), 2);
+    for (document, tag) in smaller.iter().zip([json!("yes"), json!(null)]) {
+        let inbounds = document.spec["networking"]["inbound"].as_array().unwrap();
+        assert_eq!(inbounds.len(), 1);
+        assert_eq!(inbounds[0]["state"], "NotReady");
+        assert_eq!(inbounds[0]["tags"]["quarantine"], tag);
+    }
+}

@@ -135,13 +135,13 @@ pub(super) async fn check_tenants(cluster: &Cluster) -> Result<()> {
         apply.exits(1).await?.assert_stderr(error);
     }
 
-    // Each of these has about 80 kB.
+    // Each of these has about 80 kB. The last ones exceed even what the control plane holds of rejected objects.
     let deny = |number: usize| {
         let client =
             json!({"kind": "MeshService", "name": format!("{number}-{}", "a".repeat(240))});
         json!({"targetRef": client, "default": {"action": "Deny"}})
     };
-    for number in 0..8 {
+    for number in 0..16 {
         let spec = json!({"from": Value::from_iter((0..256).map(deny))});
         let permission = object("MeshTrafficPermission", &format!("large-{number}"), "evil", spec);
         cluster.sh("kubectl create -f -").stdin(&permission.to_string()).ok().await?;
@@ -150,6 +150,11 @@ pub(super) async fn check_tenants(cluster: &Cluster) -> Result<()> {
     cluster.wait_for(statuses, "--quota namespace/evil.policies=LIMIT").await?;
     cluster.apply("own.json", &object("MeshTimeout", "own", "shop", timeouts).to_string()).await?;
     cluster.wait_for(&format!("{HIGUMA} inspect quotas evil"), "policies").await?;
+
+    let delete =
+        "kubectl -n evil delete meshtrafficpermissions --field-selector 'metadata.name!=large-15'";
+    cluster.run(delete).await?;
+    cluster.wait_for(statuses, "Stored").await?;
 
     cluster.run("kubectl -n evil delete meshtrafficpermissions --all").await?;
     cluster.run("kubectl -n shop delete meshtimeout own").await.map(drop)
