@@ -7,13 +7,13 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: {{ $clusterWide }}-control-plane}
 rules:
-  - {apiGroups: [kuma.io], resources: ["*"], verbs: [list, watch]}
+  - {apiGroups: [kuma.io], resources: ["*"], verbs: [get, list, watch]}
   - {apiGroups: [kuma.io], resources: ["*/status"], verbs: [patch]}
   # Its UID identifies the cluster.
   - {apiGroups: [""], resources: [namespaces], resourceNames: [kube-system], verbs: [get]}
   - {nonResourceURLs: [/.well-known/openid-configuration, /openid/v1/jwks], verbs: [get]}
   {{- if not $isGlobal }}
-  - {apiGroups: [""], resources: [namespaces, pods, services], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [namespaces, pods, services], verbs: [get, list, watch]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
   {{- end }}
   {{- if and $ownsMeshes (not .Values.controlPlane.defaults.skipMeshCreation) }}

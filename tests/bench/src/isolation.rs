@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::process::{memory, total_cpu_time};
 use crate::report::{Report, percentile, progress};
-use crate::support::{apply, permission, poll};
+use crate::support::{permission, poll};
 
 const MAX_SLOWDOWN: f64 = 2.0;
 const MAX_ENVOY_GROWTH_MB: f64 = 25.0;
@@ -94,7 +94,7 @@ impl Tenant {
             (0..self.services / INBOUNDS_PER_PROXY).map(|number| self.dataplane(number, 0));
         let routes = (0..self.routes).map(|number| self.route(number, 0));
         for chunk in Vec::from_iter(proxies.chain(routes)).chunks(50) {
-            apply(lab, self.node, chunk).await?;
+            put(&lab.rest(self.node)?, chunk).await?;
         }
         Ok(())
     }
@@ -113,7 +113,7 @@ impl Tenant {
                 0 => self.dataplane(round % proxies, 1 + round / proxies),
                 _ => self.route(revision % self.routes, revision),
             };
-            put(&api, &resource).await?;
+            put(&api, &[resource]).await?;
         }
     }
 }
@@ -192,9 +192,10 @@ async fn start() -> Result<Lab> {
     Ok(lab)
 }
 
-/// Writes a resource. Unlike the pooled client of the other benchmarks, an endpoint can enter a namespace.
-async fn put(api: &Endpoint, resource: &Value) -> Result<()> {
-    let body = json!({"operations": [{"put": resource}]}).to_string();
+/// Writes resources. Unlike the pooled client of the other benchmarks, an endpoint can enter a namespace.
+async fn put(api: &Endpoint, resources: &[Value]) -> Result<()> {
+    let operations = resources.iter().map(|resource| json!({"put": resource}));
+    let body = json!({"operations": Value::from_iter(operations)}).to_string();
     let request = http::Request::post("/_transactions").header("content-type", "application/json");
     api.http().await?.send(request.body(body)?).await?.ok().map(drop)
 }
@@ -224,7 +225,7 @@ async fn time_changes(lab: &Lab, changes: u16) -> Result<Vec<Duration>> {
     {
         ticks.tick().await;
         let started = Instant::now();
-        put(&global, &permission("other", "allow-all", source, "*")).await?;
+        put(&global, &[permission("other", "allow-all", source, "*")]).await?;
         poll(1, "the change affects a call", async || {
             let status = outbound.get("/").await?.status;
             ensure!((status == 200) == (source == "*"), "the status is {status}");

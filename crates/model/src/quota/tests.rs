@@ -184,7 +184,10 @@ fn mesh_cannot_multiply_host_name_templates_by_servers() {
 #[test]
 fn proxies_cannot_displace_the_ingress_of_their_zone() {
     let quotas = quotas("zone.storage=64KiB,service.storage=16KiB");
-    let proxy = dataplane("evil").inbound(80).resource(Owner::zone("east"), 1);
+    let proxy = dataplane("evil")
+        .tag("kuma.io/service", "evil")
+        .inbound(80)
+        .resource(Owner::zone("east"), 1);
     let proxy = Resource { audience: Audience::None, ..proxy };
 
     let mut ledger = Ledger::default();

@@ -314,6 +314,10 @@ async fn joins_from_snapshot_and_never_reuses_node_id() {
         }
     };
     fill(0, &store).await;
+    // The log is purged in the background, once a snapshot is on disk.
+    let purged = async || store.local_state().purged_index;
+    poll_until("a purge", TIMEOUT, purged, |purged| *purged > 0).await.unwrap();
+
     let (address, joining) = env.start_joining(2).await;
     store.add_learner(2, &address, None).await.unwrap();
     let new = joining.wait().await.unwrap();
