@@ -167,10 +167,17 @@ fn removing_a_provided_ca_needs_the_capability_for_identities() {
 
 #[test]
 fn datadog_address_cannot_hide_another() {
-    let conf = json!({"address": "::1]:7777/[", "port": 1});
-    let backends = json!([{"name": "a", "type": "datadog", "conf": conf}]);
-    let mesh = json!({"type": "Mesh", "name": "default", "tracing": {"backends": backends}});
-    invalid(put_as(&with_mesh(), Principal::Administrator, &mesh).unwrap_err());
+    let put = |address: &str| {
+        let conf = json!({"address": address, "port": 1});
+        let backends = json!([{"name": "a", "type": "datadog", "conf": conf}]);
+        let mesh = json!({"type": "Mesh", "name": "default", "tracing": {"backends": backends}});
+        put_as(&with_mesh(), Principal::Administrator, &mesh)
+    };
+
+    for address in ["agent.example.com", "192.0.2.9", "2001:db8::1"] {
+        put(address).unwrap();
+    }
+    invalid(put("::1]:7777/[").unwrap_err());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! TrafficTrace: traces requests to one of the backends in the Mesh's `tracing`.
 
-use std::net::Ipv6Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use schemars::JsonSchema;
@@ -56,7 +56,8 @@ impl TracingBackend {
             let url = if host.parse::<Ipv6Addr>().is_ok() {
                 Some(format!("http://[{host}]:{port}"))
             } else {
-                formats::is_hostname(host).then(|| format!("http://{host}:{port}"))
+                let is_host = formats::is_hostname(host) || host.parse::<Ipv4Addr>().is_ok();
+                is_host.then(|| format!("http://{host}:{port}"))
             };
             let agent = url
                 .filter(|_| port.is_number())
