@@ -148,7 +148,8 @@ impl LocalProgress {
         let matches_key =
             |laggard: &&Laggard| laggard.mesh == key.mesh() && laggard.name == key.name();
         let laggard = report.laggards.iter().find(matches_key);
-        let is_complete = report.behind as usize <= report.laggards.len();
+        let late = report.laggards.iter().filter(|laggard| laggard.version < report.received);
+        let is_complete = report.behind as usize <= late.count();
         let unlisted = if is_complete { report.received } else { report.version };
         let version = laggard.map_or(unlisted, |laggard| laggard.version);
         Some(ProxyProgress {
@@ -180,7 +181,7 @@ fn merge_reports(own: ZoneReport, others: impl Iterator<Item = ZoneReport>) -> Z
     }
     merged.mesh_versions = mesh_versions.0;
     merged.laggards.sort_by_key(|laggard| laggard.version);
-    merged.laggards.truncate(MAX_LAGGARDS);
+    truncate_laggards(&mut merged.laggards);
     merged
 }
 
@@ -204,12 +205,13 @@ pub(crate) fn report(role: &Role, snapshot: &Snapshot, proxies: &Proxies) -> Zon
         proxies.behind().filter(|(_, proxy)| applied(proxy) < received).collect();
     behind.sort_by_key(|(_, proxy)| applied(proxy));
     let current = proxies.faulty().filter(|(_, proxy)| applied(proxy) >= received);
-    let listed = behind.iter().copied().chain(by_fault(current)).take(MAX_LAGGARDS);
-    let laggards = listed.map(|(key, proxy)| Laggard {
+    let mut listed = Vec::from_iter(behind.iter().copied().chain(by_fault(current)));
+    truncate_fairly(&mut listed, |(key, proxy)| LaggardGroup::new(key.mesh(), proxy.main_fault()));
+    let laggards = listed.into_iter().map(|(key, proxy)| Laggard {
         mesh: key.mesh().to_owned(),
         name: key.name().to_owned(),
         version: applied(proxy),
-        reason: proxy.faults.first().cloned().unwrap_or_default(),
+        reason: proxy.main_fault().to_owned(),
     });
     let min_applied = match proxies.len() {
         0 => received,
@@ -235,6 +237,32 @@ pub(crate) fn report(role: &Role, snapshot: &Snapshot, proxies: &Proxies) -> Zon
         behind: u32::try_from(behind.len()).unwrap_or(u32::MAX),
         ..ZoneReport::default()
     }
+}
+
+/// Proxies that share their places in a report, so that neither another mesh's nor slow ones hide a stuck one.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct LaggardGroup<'a> {
+    mesh: &'a str,
+    is_stuck: bool,
+}
+
+impl<'a> LaggardGroup<'a> {
+    fn new(mesh: &'a str, reason: &str) -> Self {
+        Self { mesh, is_stuck: higuma_api::progress::Laggard::is_stuck(reason) }
+    }
+}
+
+fn truncate_laggards(laggards: &mut Vec<Laggard>) {
+    truncate_fairly(laggards, |laggard| LaggardGroup::new(&laggard.mesh, &laggard.reason));
+}
+
+/// Keeps the first proxies of each group that fit in a report, in their order.
+fn truncate_fairly<T: Clone>(proxies: &mut Vec<T>, group: impl Fn(&T) -> LaggardGroup<'_>) {
+    let mut kept =
+        higuma_model::fair_order(0..proxies.len(), 1, |index| (group(&proxies[*index]), 1));
+    kept.truncate(MAX_LAGGARDS);
+    kept.sort_unstable();
+    *proxies = kept.into_iter().map(|index| proxies[index].clone()).collect();
 }
 
 /// Orders proxies so that each distinct fault appears before any repeats.

@@ -25,6 +25,8 @@ use crate::zone::Zone;
 
 /// The part of a query's timeout that is left after the other replicas have had their time.
 const REPLY_RESERVE: Duration = Duration::from_secs(1);
+/// Half the timeout of a health query.
+const INDEX_TIMEOUT: Duration = Duration::from_secs(4);
 /// Leaves room for escaping within the limit of a KDS message.
 const MAX_REPLY_BYTES: usize = 6 << 20;
 /// The number of retained resources that are named. The rest are only counted.
@@ -197,7 +199,9 @@ async fn answer_locally(zone: &Arc<Zone>, query: &Query) -> Reply {
 /// Makes a test write and returns the zone's problems. Only the leader knows all of them.
 async fn health(zone: &Zone) -> ZoneHealth {
     let sync_problem = async { zone.global.get()?.confirm_sync(zone).await.err() };
-    let (probed, sync_problem) = tokio::join!(zone.store.probe_cluster(), Box::pin(sync_problem));
+    let (probed, sync_problem, index_problem) =
+        tokio::join!(zone.store.probe_cluster(), Box::pin(sync_problem), index_problem(zone));
+    let sync_problem = sync_problem.or(index_problem);
 
     let sync_problem = zone.safe_mode.then(|| crate::start::SAFE_MODE.to_owned()).or(sync_problem);
 
@@ -221,6 +225,17 @@ async fn health(zone: &Zone) -> ZoneHealth {
         }
     }
     health
+}
+
+/// Waits until the stored changes are indexed. Until then, no proxy counts as behind.
+async fn index_problem(zone: &Zone) -> Option<String> {
+    let stored = zone.store.snapshot().version();
+    let mut views = zone.views.clone();
+    timeout(INDEX_TIMEOUT, views.wait_for(|view| view.snapshot.version() >= stored)).await.err()?;
+    Some(format!(
+        "it has been indexing a change for over {INDEX_TIMEOUT:?}, and updates no proxy meanwhile; \
+         `higuma inspect quotas` shows the largest owners"
+    ))
 }
 
 fn retained(zone: &Zone) -> RetainedResources {

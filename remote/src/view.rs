@@ -89,7 +89,8 @@ pub(crate) async fn run(
     loop {
         let snapshot = snapshots.borrow_and_update().clone();
         let answers = hosts.borrow_and_update().clone();
-        let next = publisher.views.borrow().advance(snapshot, answers);
+        let current = publisher.views.borrow().clone();
+        let next = higuma_serve::run_blocking(move || current.advance(snapshot, answers));
         if let Some((next, affected)) = next {
             publisher.publish(next, &affected);
         }

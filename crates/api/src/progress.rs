@@ -10,6 +10,9 @@ schemas! {
         pub version: u64,
         pub zones: BTreeMap<String, ZoneProgress>,
         pub unreported: BTreeMap<String, UnreportedZone>,
+        /// The meshes of each zone that may not serve all.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        pub served_meshes: BTreeMap<String, Vec<String>>,
     }
 
     pub struct UnreportedZone {
@@ -127,6 +130,17 @@ schemas! {
         pub message: String,
         /// Whether the proxy cannot connect with this credential.
         pub rejected: bool,
+    }
+}
+
+impl Laggard {
+    /// The reason of a proxy that is connected, but confirms nothing.
+    pub const STALLED: &str = "Envoy has not confirmed its latest configuration for over 30 seconds. It may be \
+        overloaded, or waiting for a health check with a long timeout or initialJitter";
+
+    /// Returns whether a proxy with this reason runs an outdated configuration, and will not catch up by itself.
+    pub fn is_stuck(reason: &str) -> bool {
+        reason.contains("rejected") || reason.contains(Self::STALLED)
     }
 }
 

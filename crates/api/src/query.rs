@@ -407,5 +407,12 @@ pub fn decode_reply(bytes: &[u8]) -> Reply {
 /// # Errors
 /// Returns the reply's error, or fails if the result has another type.
 pub fn parse<T: serde::de::DeserializeOwned>(reply: Reply) -> Result<T, QueryError> {
-    serde_json::from_str(&reply?).map_err(|_| QueryError::Failed("malformed reply".to_owned()))
+    /// An empty object takes three bytes of a reply, and hundreds once decoded.
+    const MAX_OBJECTS: usize = 1 << 18;
+
+    let reply = reply?;
+    if reply.matches('{').count() > MAX_OBJECTS {
+        return Err(QueryError::Failed("the reply is too large".to_owned()));
+    }
+    serde_json::from_str(&reply).map_err(|_| QueryError::Failed("malformed reply".to_owned()))
 }

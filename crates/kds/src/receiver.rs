@@ -57,6 +57,9 @@ struct Handshake {
     /// The sender's version when the stream opened.
     version: u64,
     mode: ResumeMode,
+    /// Whether the sender has reopened a synced stream because it removed more than it has tombstones for.
+    /// Its state is then known to be intact.
+    is_continued: bool,
 }
 
 /// A batch that is being written.
@@ -241,7 +244,10 @@ impl Receiver {
                 if at.version >= current.version => {}
             _ => return Err(ReceiveError::Protocol("unexpected resume mode")),
         }
-        self.handshake = Some(Handshake { cluster: at.cluster, version: at.version, mode });
+        let was_synced = self.handshake.is_some_and(|earlier| earlier.mode == ResumeMode::Resume);
+        let is_continued = was_synced && !commit.digests;
+        self.handshake =
+            Some(Handshake { cluster: at.cluster, version: at.version, mode, is_continued });
         self.sender_kinds = commit.kinds.iter().filter_map(|kind| kind.parse().ok()).collect();
         self.staged = StagedBatch::default();
         let mut actions = vec![Action::Accepted];
@@ -276,7 +282,7 @@ impl Receiver {
             _ => PruneMode::Never,
         };
         let mut validated = staged.validate(&self.direction, local, prune_mode, &self.admission);
-        if handshake.mode == ResumeMode::Inventory {
+        if handshake.mode == ResumeMode::Inventory && !handshake.is_continued {
             let received = self.direction.received(local);
             if let Some(fence) = fence::mass_removal(&self.direction, &validated.removed, &received)
             {

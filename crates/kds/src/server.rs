@@ -1,6 +1,6 @@
 //! KDS server of the global control plane, exposed as gRPC routes.
 //!
-//! This module spawns no tasks. Each stream is driven by polling its responses, so the caller's
+//! Each stream is driven by polling its responses, so the caller's
 //! gRPC server owns all streams.
 
 mod down;

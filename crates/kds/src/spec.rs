@@ -10,13 +10,19 @@
 use std::sync::OnceLock;
 
 use higuma_model::{Kind, SecretBytes, Source, Spec, WireFormat, canonicalize};
-use prost::Message;
-use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor};
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::{DecodeError, Message};
+use prost_reflect::{
+    DescriptorPool, DeserializeOptions, DynamicMessage, Kind as FieldKind, MessageDescriptor,
+};
 use prost_types::Any;
 use serde_json::Value;
 
 use crate::proto::kuma::mesh::v1alpha1 as mesh;
 use crate::proto::kuma::system::v1alpha1 as system;
+
+/// The largest valid ZoneIngress has about 100,000 fields. Each can take 750 bytes while it is converted.
+const MAX_FIELDS: usize = 1 << 17;
 
 /// An error from converting a spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -83,6 +89,43 @@ pub fn from_bytes(kind: Kind, bytes: &[u8]) -> Result<Spec, SpecError> {
     }
     let json = serde_json::to_value(&message).map_err(|error| invalid(error.to_string()))?;
     canonical(kind, json)
+}
+
+/// Rejects a protobuf spec that would take hundreds of times its size once decoded.
+pub(crate) fn check_field_count(kind: Kind, bytes: &[u8]) -> Result<(), SpecError> {
+    let WireFormat::Message(message) = kind.info().wire else { return Ok(()) };
+    let reason = match count_fields(descriptor(kind), bytes) {
+        Ok(count) if count <= MAX_FIELDS => return Ok(()),
+        Ok(_) => format!("it has more than {MAX_FIELDS} values"),
+        Err(error) => error.to_string(),
+    };
+    Err(SpecError::Invalid { message, reason })
+}
+
+/// Counts the fields at all levels, except for the strings of maps. Stops above [`MAX_FIELDS`].
+fn count_fields(root: MessageDescriptor, bytes: &[u8]) -> Result<usize, DecodeError> {
+    let mut count = 0;
+    let mut messages = vec![(root, bytes)];
+    while let Some((message, mut rest)) = messages.pop() {
+        while !rest.is_empty() && count <= MAX_FIELDS {
+            let (number, wire_type) = decode_key(&mut rest)?;
+            let start = rest;
+            skip_field(wire_type, number, &mut rest, DecodeContext::default())?;
+            let mut value = &start[..start.len() - rest.len()];
+
+            match (message.get_field(number).map(|field| field.kind()), wire_type) {
+                (Some(FieldKind::Message(nested)), WireType::LengthDelimited) => {
+                    decode_varint(&mut value)?;
+                    messages.push((nested, value));
+                    count += 1;
+                }
+                (Some(FieldKind::String), _) if message.is_map_entry() => {}
+                (_, WireType::StartGroup) => count += value.len(),
+                _ => count += 1,
+            }
+        }
+    }
+    Ok(count)
 }
 
 fn has_unknown_fields(message: &DynamicMessage) -> bool {
@@ -154,4 +197,17 @@ fn descriptor(kind: Kind) -> MessageDescriptor {
         DescriptorPool::decode(files).expect("invariant: build.rs wrote a complete descriptor set")
     });
     pool.get_message_by_name(message_name(kind)).expect("invariant: every kind has a descriptor")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_spec_of_many_empty_messages() {
+        // `networking`, with one empty `outbound`.
+        let nested = [0x0a, 2, 0x12, 0];
+        check_field_count(Kind::Dataplane, &nested.repeat(MAX_FIELDS / 2)).unwrap();
+        check_field_count(Kind::Dataplane, &nested.repeat(MAX_FIELDS / 2 + 1)).unwrap_err();
+    }
 }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_model::Kind;
-use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use imbl::{OrdMap, OrdSet, ordset};
 
 use crate::objects::{Manifest, Namespace, ObjectKey, Pod, Service, Slice};
 
@@ -14,23 +14,78 @@ pub(crate) struct Table<T> {
     /// The UID of the cluster that they were listed from. `None` until a list has completed.
     pub(crate) cluster: Option<Arc<str>>,
     pub(crate) items: OrdMap<ObjectKey, Arc<T>>,
+    /// The objects that exist, but that their namespace has no room for. What is stored for them is kept.
+    pub(crate) omitted: OrdSet<ObjectKey>,
+}
+
+/// What is known of one object.
+pub(crate) enum Entry<T> {
+    Absent,
+    Omitted,
+    Held(T),
 }
 
 impl<T> Default for Table<T> {
     fn default() -> Self {
-        Self { cluster: None, items: OrdMap::new() }
+        Self { cluster: None, items: OrdMap::new(), omitted: OrdSet::new() }
     }
 }
 
 impl<T> Clone for Table<T> {
     fn clone(&self) -> Self {
-        Self { cluster: self.cluster.clone(), items: self.items.clone() }
+        Self {
+            cluster: self.cluster.clone(),
+            items: self.items.clone(),
+            omitted: self.omitted.clone(),
+        }
     }
 }
 
 impl<T: PartialEq> Table<T> {
     pub(crate) fn get(&self, namespace: &str, name: &str) -> Option<&T> {
         self.items.get(&(namespace.into(), name.into())).map(Arc::as_ref)
+    }
+
+    pub(crate) fn is_omitted(&self, namespace: &str, name: &str) -> bool {
+        !self.omitted.is_empty() && self.omitted.contains(&(namespace.into(), name.into()))
+    }
+
+    /// Returns the name of an omitted object of a namespace, if there is any.
+    pub(crate) fn first_omitted(&self, namespace: &str) -> Option<&str> {
+        let (found, name) = self.omitted.get_next(&(namespace.into(), "".into()))?;
+        (**found == *namespace).then_some(name)
+    }
+
+    /// Replaces an object, and returns whether that is a change.
+    pub(crate) fn set(&mut self, key: ObjectKey, entry: Entry<T>) -> bool {
+        let is_same = match &entry {
+            Entry::Absent => !self.items.contains_key(&key) && !self.omitted.contains(&key),
+            Entry::Omitted => self.omitted.contains(&key),
+            Entry::Held(item) => self.items.get(&key).is_some_and(|held| **held == *item),
+        };
+        if is_same {
+            return false;
+        }
+
+        self.items.remove(&key);
+        self.omitted.remove(&key);
+        match entry {
+            Entry::Absent => {}
+            Entry::Omitted => {
+                self.omitted.insert(key);
+            }
+            Entry::Held(item) => {
+                self.items.insert(key, Arc::new(item));
+            }
+        }
+        true
+    }
+
+    /// Returns the objects that are omitted either now or in `before`.
+    fn changed_omissions<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a ObjectKey> {
+        before.omitted.diff(&self.omitted).map(|item| match item {
+            ordset::DiffItem::Add(key) | ordset::DiffItem::Remove(key) => key,
+        })
     }
 
     /// Returns the objects of a namespace whose names start with `prefix`.
@@ -95,7 +150,9 @@ impl Cluster {
             pods.extend(changed.map(|name| (namespace.clone(), name.clone())));
         }
         let namespaces = self.namespaces.changes(&before.namespaces).map(|(key, _)| &key.1);
-        let services = self.services.changes(&before.services).map(|(key, _)| &key.0);
+        let services = self.services.changes(&before.services).map(|(key, _)| key);
+        let services = services.chain(self.services.changed_omissions(&before.services));
+        let services = services.map(|(namespace, _)| namespace);
         for namespace in namespaces.chain(services).collect::<BTreeSet<_>>() {
             let all = self.pods.find(namespace, String::new());
             pods.extend(all.map(|(name, _)| (namespace.clone(), name.clone())));

@@ -1,16 +1,23 @@
 //! The Dataplane, ZoneIngress or ZoneEgress of a pod. Nothing in it comes from the pod's agent.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use higuma_model::spec::{
-    Inbound, PROTOCOL_TAG, SERVICE_TAG, Tags, TransparentProxying, VERIFIED_ACCOUNT_LABEL,
+    Dataplane, Inbound, PROTOCOL_TAG, SERVICE_TAG, Tags, TransparentProxying,
+    VERIFIED_ACCOUNT_LABEL,
 };
-use higuma_model::{Document, Key, Kind, Labels, Resource, Snapshot, labels, render};
+use higuma_model::{
+    Document, Key, Kind, Labels, Metric, QuotaScope, Resource, Snapshot, labels, quota_remedy,
+    render,
+};
 use serde_json::{Value, json};
 
 use crate::api::{port, reachable_backends, split, switch};
 use crate::cluster::Cluster;
-use crate::objects::{ALLOWED_SERVICES, PROTOCOLS, Pod, SERVICE_NAME, Service, ServicePort};
+use crate::objects::{
+    ALLOWED_SERVICES, PROTOCOLS, Pod, SERVICE_NAME, Service, ServicePort, protocol,
+};
 use crate::placement::Placement;
 use crate::rollout::awaits_replacement;
 use crate::token::PodIdentity;
@@ -34,8 +41,12 @@ const INGRESS_PORT: u16 = 10_001;
 /// The name of the zone egresses' service account.
 const EGRESS: &str = "higuma-egress";
 const EGRESS_PORT: u16 = 10_002;
+const REDIRECT_PORTS: [u16; 2] =
+    [TransparentProxying::DEFAULT_INBOUND_PORT, TransparentProxying::DEFAULT_OUTBOUND_PORT];
 /// Maximum number of a pod's labels that become tags, leaving room for the computed ones.
 const MAX_LABEL_TAGS: usize = 48;
+/// Each range is compared with each port of a Service. Further ones only leave unused inbounds.
+const MAX_EXCLUDED_RANGES: usize = 1024;
 /// The Kubernetes limit for a label value.
 pub(crate) const MAX_LABEL_BYTES: usize = 63;
 
@@ -81,6 +92,11 @@ pub(crate) fn is_reserved(label: &str) -> bool {
 }
 
 impl PodIdentity {
+    fn owns(&self, proxy: &Resource) -> bool {
+        proxy.labels.get(POD_UID_LABEL) == Some(&self.uid)
+            && proxy.source_cluster() == Some(&self.cluster)
+    }
+
     /// Returns whether the pod may run the proxy `key`. Any pod may join any mesh.
     pub fn may_run(&self, key: &Key, placement: &Placement) -> bool {
         let account = if key.kind() == Kind::ZoneEgress { EGRESS } else { INGRESS };
@@ -105,9 +121,23 @@ impl Cluster {
         snapshot: &Snapshot,
         may_wait: bool,
     ) -> Result<PodProxy, PodError> {
+        let stored = snapshot.get(key).map(AsRef::as_ref).filter(|it| identity.owns(it));
         if self.uid().is_none_or(|uid| **uid != *identity.cluster) {
-            return stored_proxy(identity, snapshot.get(key).map(AsRef::as_ref));
+            let reason = "the pod is not registered, and the zone cannot reach its API server";
+            return stored.and_then(stored_proxy).ok_or_else(|| PodError::Pending(reason.into()));
         }
+        if self.pods.is_omitted(&identity.namespace, &identity.name) {
+            if stored.is_some_and(|stored| self.has_withdrawn_name(&identity.namespace, stored)) {
+                return Err(PodError::Unknown(key.name().to_owned()));
+            }
+
+            let reason = omission("the pod", &identity.namespace, Metric::Storage);
+            return match stored.and_then(stored_proxy) {
+                Some(proxy) => Ok(PodProxy { problems: vec![reason], ..proxy }),
+                None => Err(PodError::Pending(reason)),
+            };
+        }
+
         let pod = self.pods.get(&identity.namespace, &identity.name);
         let pod = pod.filter(|pod| pod.uid == identity.uid && keys(key.name(), pod).contains(key));
         let pod = pod.ok_or_else(|| PodError::Unknown(key.name().to_owned()))?;
@@ -118,6 +148,7 @@ impl Cluster {
             snapshot,
             identity,
             pod,
+            stored,
             may_wait,
             problems: Vec::new(),
             awaits_replacement: false,
@@ -139,6 +170,19 @@ impl Cluster {
         Ok(PodProxy { document, problems, awaits_replacement })
     }
 
+    /// Returns whether a service tag is derived from a namespace, or allowed to it.
+    fn may_provide(&self, namespace: &str, service: &str) -> bool {
+        let mut allowed =
+            self.namespaces.get("", namespace).into_iter().flat_map(|it| &it.allowed_services);
+        service.split('_').skip(1).take(2).eq([namespace, "svc"])
+            || allowed.any(|name| name == service)
+    }
+
+    fn has_withdrawn_name(&self, namespace: &str, stored: &Resource) -> bool {
+        let Ok(dataplane) = stored.decode::<Dataplane>() else { return false };
+        dataplane.services().any(|service| !self.may_provide(namespace, service))
+    }
+
     /// Returns the proxies that may be defined differently than in `before`.
     pub fn changed_proxies(&self, before: &Self) -> BTreeSet<Key> {
         let mut proxies = BTreeSet::new();
@@ -154,6 +198,7 @@ impl Cluster {
     pub fn is_deleted(&self, proxy: &Resource) -> bool {
         let Some((name, namespace)) = proxy.key.name().rsplit_once('.') else { return false };
         self.uid().is_some_and(|uid| proxy.source_cluster() == Some(uid))
+            && !self.pods.is_omitted(namespace, name)
             && self.pods.get(namespace, name).map(|pod| &pod.uid) != proxy.labels.get(POD_UID_LABEL)
     }
 
@@ -187,17 +232,20 @@ fn keys(name: &str, pod: &Pod) -> [Key; 3] {
         .map(|(kind, mesh)| Key::new(kind, mesh, name))
 }
 
-fn stored_proxy(identity: &PodIdentity, stored: Option<&Resource>) -> Result<PodProxy, PodError> {
-    let stored = stored.filter(|stored| {
-        stored.labels.get(POD_UID_LABEL) == Some(&identity.uid)
-            && stored.source_cluster() == Some(&identity.cluster)
-    });
-    let document = stored.and_then(|stored| Document::parse(render(stored)).ok());
-    let reason = "the pod is not registered, and the zone cannot reach its API server";
-    let mut document = document.ok_or_else(|| PodError::Pending(reason.to_owned()))?;
+/// Explains why an object is [omitted](crate::cluster::Table::omitted).
+fn omission(object: &str, namespace: &str, metric: Metric) -> String {
+    format!(
+        "{object} is rejected, because namespace {namespace} exceeds its {} quota; {}",
+        metric.name(),
+        quota_remedy(QuotaScope::Namespace, namespace, metric)
+    )
+}
+
+fn stored_proxy(stored: &Resource) -> Option<PodProxy> {
+    let mut document = Document::parse(render(stored)).ok()?;
     document.labels.remove(labels::SILENT);
     document.spec.remove("availableServices");
-    Ok(PodProxy { document, problems: Vec::new(), awaits_replacement: false })
+    Some(PodProxy { document, problems: Vec::new(), awaits_replacement: false })
 }
 
 struct Builder<'a> {
@@ -205,6 +253,7 @@ struct Builder<'a> {
     snapshot: &'a Snapshot,
     identity: &'a PodIdentity,
     pod: &'a Pod,
+    stored: Option<&'a Resource>,
     may_wait: bool,
     problems: Vec<String>,
     awaits_replacement: bool,
@@ -293,24 +342,41 @@ impl Builder<'_> {
         self.pod.ports.iter().find(|(own, _)| own == name).map(|(_, port)| *port)
     }
 
-    /// Returns the pod's port behind a Service's port, unless it bypasses the proxy.
-    fn target_port(&self, of: &ServicePort) -> Option<u16> {
-        let target = port(&of.target).or_else(|| self.named_port(of.target.as_str()?))?;
-        let is_excluded = split(self.annotation(EXCLUDE_INBOUND_PORTS)).any(|range| {
+    /// Returns the inbound ports that bypass the proxy.
+    fn excluded_ports(&self) -> Vec<RangeInclusive<u16>> {
+        let parse = |range: &str| {
             let (from, to) = range.split_once('-').unwrap_or((range, range));
-            matches!((from.parse(), to.parse()), (Ok(from), Ok(to)) if (from..=to).contains(&target))
-        });
-        (!is_excluded).then_some(target)
+            Some(from.parse().ok()?..=to.parse().ok()?)
+        };
+        split(self.annotation(EXCLUDE_INBOUND_PORTS))
+            .take(MAX_EXCLUDED_RANGES)
+            .filter_map(parse)
+            .collect()
+    }
+
+    /// Returns the pod's port behind a Service's port, unless it is `excluded`.
+    fn target_port(&self, of: &ServicePort, excluded: &[RangeInclusive<u16>]) -> Option<u16> {
+        let target = port(&of.target).or_else(|| self.named_port(of.target.as_str()?))?;
+        excluded.iter().all(|range| !range.contains(&target)).then_some(target)
     }
 
     fn exposed_ports(&mut self) -> Vec<Exposed> {
         let Self { cluster, snapshot, identity, pod, may_wait, .. } = *self;
         let (namespace, mut exposed) = (&*identity.namespace, Vec::new());
+        let excluded = self.excluded_ports();
         for (name, service) in cluster.services.find(namespace, String::new()) {
+            if exposed.len() > Inbound::MAX_PER_PROXY {
+                break;
+            }
+
             let is_selected = service.selects(pod);
             if !is_selected && !service.selector.is_empty() {
                 continue;
             }
+            if service.ports.iter().all(|of| self.target_port(of, &excluded).is_none()) {
+                continue;
+            }
+
             let slices = cluster.slices.find(namespace, format!("{name}/"));
             let states = slices.filter_map(|(_, slice)| slice.0.get(&*identity.name));
             let state = states.filter(|(uid, _)| *uid == pod.uid).map(|(_, ready)| *ready).max();
@@ -326,7 +392,13 @@ impl Builder<'_> {
             let is_routed = !pod.is_terminating && (is_serving || state == Some(true));
             let is_ready = is_routed || awaits && may_wait;
             for of in &service.ports {
-                let Some(port) = self.target_port(of) else { continue };
+                let Some(port) = self.target_port(of, &excluded) else { continue };
+                if REDIRECT_PORTS.contains(&port) {
+                    self.problems
+                        .push(format!("Service {name} cannot use the proxy's own port {port}"));
+                    continue;
+                }
+
                 let (tag, problem) = cluster.service_tag((namespace, name), service, of.port);
                 self.problems.extend(problem);
                 let mut tags = self.tags(&tag);
@@ -338,12 +410,48 @@ impl Builder<'_> {
                 exposed.push(Exposed { port, protocol: of.protocol, tags, is_ready });
             }
         }
+        if let Some(name) = cluster.services.first_omitted(namespace) {
+            self.problems.push(omission(
+                &format!("Service {name}"),
+                namespace,
+                Metric::ServicePorts,
+            ));
+            exposed.extend(self.ports_of_omitted_services());
+        }
         if let Some(first) = exposed.get(Inbound::MAX_PER_PROXY) {
             let (max, service) =
                 (Inbound::MAX_PER_PROXY, first.tags.get(SERVICE_TAG).map_or("", String::as_str));
             self.problems
                 .push(format!("only {max} Service ports are served, those before {service}"));
             exposed.truncate(max);
+        }
+        exposed
+    }
+
+    /// Returns the stored inbounds whose Services the zone has no room for.
+    fn ports_of_omitted_services(&self) -> Vec<Exposed> {
+        let Some(Ok(stored)) = self.stored.map(Resource::decode::<Dataplane>) else {
+            return Vec::new();
+        };
+
+        let mut exposed = Vec::new();
+        for inbound in stored.networking.inbound {
+            let Some(name) = inbound.tags.get(SERVICE_NAME_TAG) else { continue };
+            let namespace = &self.identity.namespace;
+            if !self.cluster.services.is_omitted(namespace, name)
+                || !self.cluster.may_provide(namespace, inbound.service())
+            {
+                continue;
+            }
+
+            // The pod's labels are its identity, so they must be the current ones.
+            let mut tags = self.tags(inbound.service());
+            for (key, value) in inbound.tags.iter().filter(|(key, _)| is_reserved(key)) {
+                tags.insert(key.clone(), value.clone());
+            }
+            let protocol = tags.get(PROTOCOL_TAG).and_then(|name| protocol(name)).unwrap_or("tcp");
+            let is_ready = self.pod.is_ready && !self.pod.is_terminating;
+            exposed.push(Exposed { port: inbound.port, protocol, tags, is_ready });
         }
         exposed
     }

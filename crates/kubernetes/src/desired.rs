@@ -184,7 +184,11 @@ impl Desired {
                 true => self.cluster.uid(),
                 false => self.cluster.manifests.get(&key.kind()).and_then(|it| it.cluster.as_ref()),
             };
+            let service = key.name().rsplit_once('.').filter(|_| is_generated);
+            let is_omitted = service
+                .is_some_and(|(name, namespace)| self.cluster.services.is_omitted(namespace, name));
             listed.is_some_and(|uid| source == Some(uid))
+                && !is_omitted
                 && resource.owner == placement.role.owner()
                 && !wanted.contains(&(key.clone(), namespace))
                 && !invalid.contains(&(key.kind(), key.name().to_owned(), namespace))

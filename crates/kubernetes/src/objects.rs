@@ -19,6 +19,9 @@ pub(crate) const ALLOWED_SERVICES: &str = "higuma.io/allowed-services";
 /// On a Service, optionally after `PORT.`, the service name to use instead of the derived one.
 pub(crate) const SERVICE_NAME: &str = "higuma.io/service";
 
+/// Eight times as many as a proxy can have inbounds.
+const MAX_NAMED_PORTS: usize = 1024;
+
 /// The retained form of one type of object.
 pub(crate) trait Retained: Sized + PartialEq + Send + Sync + 'static {
     /// Returns `None` for an object that counts as absent.
@@ -29,7 +32,7 @@ pub(crate) trait Retained: Sized + PartialEq + Send + Sync + 'static {
         None
     }
 
-    /// Returns what to hold instead if the namespace has no room for the object. `None` counts as absent.
+    /// Returns what to hold instead if the namespace has no room for the object. With `None`, only its name is held.
     fn into_placeholder(self, _reason: String) -> Option<Self> {
         None
     }
@@ -50,9 +53,11 @@ pub(crate) struct Cost {
     pub(crate) amount: u64,
 }
 
+/// The memory of an entry of a map, besides its text.
+const ENTRY_BYTES: usize = 100;
+
 /// Estimates the memory of labels or annotations.
 fn label_bytes(maps: &[&Labels]) -> u64 {
-    const ENTRY_BYTES: usize = 100;
     let entries = maps.iter().copied().flatten();
     entries.map(|(key, value)| (ENTRY_BYTES + key.len() + value.len()) as u64).sum()
 }
@@ -136,7 +141,7 @@ impl Retained for Pod {
             addresses: addresses.filter_map(|ip| ip.parse().ok()).collect(),
             host_address: text(&status["hostIP"]).parse().ok(),
             workload: workload.or(metadata.name)?,
-            ports: ports.collect(),
+            ports: ports.take(MAX_NAMED_PORTS).collect(),
             is_ready: items(&status["conditions"])
                 .iter()
                 .any(|it| it["type"] == "Ready" && it["status"] == "True"),
@@ -200,7 +205,7 @@ pub(crate) struct ServicePort {
 /// The values of `kuma.io/protocol`, from the least to the most specific.
 pub(crate) const PROTOCOLS: [&str; 4] = ["tcp", "http", "http2", "grpc"];
 
-fn protocol(name: &str) -> Option<&'static str> {
+pub(crate) fn protocol(name: &str) -> Option<&'static str> {
     match &*name.to_ascii_lowercase() {
         "kubernetes.io/h2c" => Some("http2"),
         "kubernetes.io/ws" => Some("http"),
@@ -256,6 +261,11 @@ impl Retained for Service {
 pub(crate) struct Slice(pub(crate) BTreeMap<Arc<str>, (String, bool)>);
 
 impl Retained for Slice {
+    fn cost(&self) -> Option<Cost> {
+        let sizes = self.0.iter().map(|(name, (uid, _))| ENTRY_BYTES + name.len() + uid.len());
+        Some(Cost { metric: Metric::Storage, amount: sizes.sum::<usize>() as u64 })
+    }
+
     fn parse(object: DynamicObject) -> Option<Self> {
         let pods = items(&object.data["endpoints"]).iter().filter_map(|endpoint| {
             let (pod, conditions) = (&endpoint["targetRef"], &endpoint["conditions"]);

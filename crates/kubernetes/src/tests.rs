@@ -11,7 +11,7 @@ use higuma_model::testing::{dataplane, snapshot};
 use higuma_model::{Document, Key, Kind, Owner, Resource, Spec};
 use serde_json::{Value, json};
 
-use crate::cluster::Table;
+use crate::cluster::{Entry, Table};
 use crate::objects::Retained;
 use crate::{Cluster, PodIdentity};
 
@@ -22,7 +22,7 @@ fn table<T: Retained>(objects: &[Value]) -> Table<T> {
         let object = serde_json::from_value(object.clone()).unwrap();
         Some((T::key(&object), Arc::new(T::parse(object)?)))
     });
-    Table { cluster: Some(UID.into()), items: items.collect() }
+    Table { cluster: Some(UID.into()), items: items.collect(), ..Table::default() }
 }
 
 fn pod() -> Value {

@@ -11,7 +11,6 @@ use futures::future::{BoxFuture, select_all};
 use futures::{FutureExt as _, StreamExt as _};
 use higuma_model::{Backoff, Kind, Role};
 use higuma_serve::Readiness;
-use imbl::OrdMap;
 use kube::Client;
 use kube::api::DynamicObject;
 use kube::runtime::watcher::{self, Event};
@@ -20,7 +19,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{self, Type, text};
-use crate::cluster::{Cluster, Table};
+use crate::cluster::{Cluster, Entry, Table};
 use crate::dataplane::PROXY_LABEL;
 use crate::objects::Retained;
 use crate::placement::Placement;
@@ -117,7 +116,7 @@ impl Watcher {
         let start = || watcher::watcher(of.api(&self.client, namespace), config.clone()).boxed();
         let mut events = start();
         let mut fitting = self.fetch_fitting(&of).boxed();
-        let mut listed = OrdMap::new();
+        let mut listed = Table::default();
         let mut listed_from: Option<Arc<str>> = None;
         let mut watching_since: Option<Instant> = None;
         let mut delays = backoff();
@@ -156,23 +155,22 @@ impl Watcher {
                 }
             };
 
-            let (key, item) = match event {
+            let (key, entry) = match event {
                 Event::Init => {
-                    listed.clear();
+                    listed = Table::default();
                     watching_since = None;
                     self.usage().release_all(of.kind());
                     continue;
                 }
                 Event::InitApply(object) => {
                     let key = T::key(&object);
-                    listed.extend(self.retain(&of, object).map(|item| (key, item)));
+                    listed.set(key, self.retain(&of, object));
                     continue;
                 }
                 Event::InitDone => {
                     listed_from = Some(self.uid().await);
-                    let cluster = listed_from.clone();
-                    let items = std::mem::take(&mut listed);
-                    self.cluster.send_modify(|state| *table(state) = Table { cluster, items });
+                    listed.cluster.clone_from(&listed_from);
+                    self.cluster.send_modify(|state| *table(state) = std::mem::take(&mut listed));
                     watching_since = Some(Instant::now());
                     continue;
                 }
@@ -180,20 +178,11 @@ impl Watcher {
                 Event::Delete(object) => {
                     let key = T::key(&object);
                     self.usage().release(of.kind(), &key);
-                    (key, None)
+                    (key, Entry::Absent)
                 }
             };
 
-            self.cluster.send_if_modified(|state| {
-                let items = &mut table(state).items;
-                let is_changed = items.get(&key) != item.as_ref();
-                match item.filter(|_| is_changed) {
-                    Some(item) => drop(items.insert(key, item)),
-                    None if is_changed => drop(items.remove(&key)),
-                    None => {}
-                }
-                is_changed
-            });
+            self.cluster.send_if_modified(|state| table(state).set(key, entry));
         }
     }
 
@@ -202,21 +191,21 @@ impl Watcher {
     }
 
     /// Returns what to hold of an object, within the quotas of its namespace.
-    fn retain<T: Retained>(&self, of: &Type, object: DynamicObject) -> Option<Arc<T>> {
+    fn retain<T: Retained>(&self, of: &Type, object: DynamicObject) -> Entry<T> {
         let key = T::key(&object);
         let version = object.metadata.resource_version.clone();
         self.usage().release(of.kind(), &key);
 
-        let item = T::parse(object)?;
-        let Some(cost) = item.cost() else { return Some(Arc::new(item)) };
+        let Some(item) = T::parse(object) else { return Entry::Absent };
+        let Some(cost) = item.cost() else { return Entry::Held(item) };
         let Err(error) = self.usage().charge(&self.placement, of.kind(), &key, cost, version)
         else {
-            return Some(Arc::new(item));
+            return Entry::Held(item);
         };
 
         let (namespace, name) = key;
         tracing::warn!(kind = of.kind(), %namespace, %name, %error, "skipped an object");
-        item.into_placeholder(error.to_string()).map(Arc::new)
+        item.into_placeholder(error.to_string()).map_or(Entry::Omitted, Entry::Held)
     }
 
     /// Waits until an omitted object fits, and fetches it. If it has changed, the watch delivers it instead.
@@ -224,6 +213,8 @@ impl Watcher {
         let next = || self.usage().next_fitting(&self.placement, of.kind());
         loop {
             if let Some(key @ (namespace, name)) = &next().map(|(key, _)| key) {
+                // The key of an EndpointSlice starts with its Service.
+                let name = name.rsplit('/').next().unwrap_or(name);
                 let api = of.api(&self.client, namespace);
                 if let Ok(Ok(object)) = tokio::time::timeout(REQUEST_TIMEOUT, api.get(name)).await
                     && next() == Some((key.clone(), object.metadata.resource_version.clone()))

@@ -515,7 +515,7 @@ fn laggard(zone: &str, proxy: &Laggard) -> Option<Finding> {
         "" => "has not accepted its configuration yet",
         reason => reason,
     };
-    let status = if reason.contains("rejected") { Status::Fail } else { Status::Warning };
+    let status = if Laggard::is_stuck(reason) { Status::Fail } else { Status::Warning };
     let message = match proxy.mesh.as_str() {
         "" => format!("proxy {} in zone {zone}: {reason}", proxy.name),
         mesh => format!("proxy {} of mesh {mesh} in zone {zone}: {reason}", proxy.name),

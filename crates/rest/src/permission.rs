@@ -211,7 +211,7 @@ mod tests {
             ("GET", "/who-am-i", RequiredPermission::Public),
             ("POST", "/", RequiredPermission::Admin),
             ("GET", "/_cluster", read(Kind::Zone, MeshScope::All)),
-            ("GET", "/_progress", read(Kind::Zone, MeshScope::All)),
+            ("GET", "/_progress", RequiredPermission::AnyRead),
             ("POST", "/_transactions", RequiredPermission::AnyWrite),
             ("GET", "/_watch", everything.clone()),
             ("GET", "/_diff?from=1", everything.clone()),

@@ -5,17 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::extract::State;
 use futures::future::{self, BoxFuture, FutureExt as _};
-use higuma_api::progress::{Notice, Propagation, UnreportedZone, ZoneProgress};
+use higuma_api::progress::{MeshVersions, Notice, Propagation, UnreportedZone, ZoneProgress};
 use higuma_api::query::{Query, QueryError, Reply, parse};
-use higuma_model::{Key, Kind, Snapshot};
+use higuma_model::{Key, Kind, Role, Snapshot};
 use serde::de::DeserializeOwned;
 
-use crate::api::{Api, Shared};
+use crate::api::Api;
+use crate::caller::Caller;
+use crate::error::ApiError;
 use crate::expiry::Expiry;
 use crate::overview;
 use crate::response::ApiResponse;
+use crate::roles::MeshScope;
+use crate::routes::Call;
 
 /// A source of delivery progress. Lookups do not block. Data about zones connected to other nodes
 /// is as old as the last `refresh`.
@@ -93,19 +96,58 @@ impl Api {
 }
 
 /// `GET /_progress`. Any global node reports on all zones.
-pub(crate) async fn progress(State(api): Shared) -> ApiResponse {
-    api.progress.refresh().await;
-    let propagation = propagation(&api);
-    ApiResponse::ok(propagation.version, propagation)
+pub(crate) async fn progress(call: Call) -> Result<ApiResponse, ApiError> {
+    call.api.progress.refresh().await;
+    let mut propagation = propagation(&call.api);
+
+    let caller = call.caller();
+    for (name, zone) in &mut propagation.zones {
+        if !caller.can_read(&Key::new(Kind::Zone, "", name)) {
+            redact(zone, &caller);
+        }
+    }
+    for meshes in propagation.served_meshes.values_mut() {
+        meshes.retain(|mesh| caller.has_access_in(&MeshScope::Mesh(mesh.clone())));
+    }
+    Ok(ApiResponse::ok(propagation.version, propagation))
+}
+
+/// Removes the names and reasons that the caller has no access to. What is unconfirmed stays so.
+fn redact(zone: &mut ZoneProgress, caller: &Caller) {
+    const HIDDEN: &str =
+        "a change is not in effect; an administrator can see why with `higuma check`";
+
+    let is_visible = |mesh: &str| caller.has_access_in(&MeshScope::Mesh(mesh.to_owned()));
+    zone.mesh_versions.0.retain(|mesh, _| mesh == MeshVersions::ALL || is_visible(mesh));
+    zone.removed
+        .retain(|proxy| proxy.rsplit_once(" of mesh ").is_none_or(|(_, mesh)| is_visible(mesh)));
+    zone.laggards.retain(|proxy| caller.can_read(&Key::proxy(&proxy.mesh, &proxy.name)));
+    zone.skipped.retain(|skipped| {
+        let kind = skipped.r#type.parse();
+        kind.is_ok_and(|kind| caller.can_read(&Key::new(kind, &skipped.mesh, &skipped.name)))
+    });
+
+    for reason in [&mut zone.pending, &mut zone.rejected, &mut zone.fenced].into_iter().flatten() {
+        HIDDEN.clone_into(reason);
+    }
 }
 
 pub(crate) fn propagation(api: &Api) -> Propagation {
     let snapshot = api.store.snapshot();
     let own_zone = api.role.zone().map(ToString::to_string);
     let stored = snapshot.of_kind(Kind::Zone).map(|zone| zone.key.name().to_owned());
-    let (zones, unreported) = Default::default();
-    let mut all = Propagation { version: snapshot.version(), zones, unreported };
+    let mut all = Propagation {
+        version: snapshot.version(),
+        zones: BTreeMap::new(),
+        unreported: BTreeMap::new(),
+        served_meshes: BTreeMap::new(),
+    };
     for zone in stored.chain(own_zone).collect::<BTreeSet<_>>() {
+        let meshes = snapshot.zone(&zone).meshes;
+        if api.role == Role::Global && !meshes.is_empty() {
+            all.served_meshes.insert(zone.clone(), meshes);
+        }
+
         if let Some(progress) = api.progress.zone(&zone) {
             all.zones.insert(zone, progress);
         } else if let Some((online, reason)) = overview::unreported(api, &snapshot, &zone) {

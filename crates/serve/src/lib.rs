@@ -4,6 +4,7 @@
 //! This crate is independent of meshes, stores and protocols. It is the only code that the REST and
 //! gRPC servers share.
 
+mod blocking;
 mod budget;
 mod coarse;
 mod connections;
@@ -29,6 +30,7 @@ mod turns;
 
 pub use axum;
 
+pub use blocking::run_blocking;
 pub use budget::{Budget, Permit};
 pub use coarse::coarse_deadline;
 pub use connections::Connections;

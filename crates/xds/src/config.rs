@@ -92,6 +92,8 @@ pub(crate) struct References {
     /// Whether this is the listener for a service without instances. A client that already has a
     /// listener with this name keeps it.
     pub(crate) is_placeholder: bool,
+    /// Whether this is a cluster that Envoy acknowledges only after its first health checks.
+    pub(crate) has_health_check: bool,
     /// For a placeholder, the route or filter that the retained listener may subscribe to.
     pub(crate) standby: Vec<(ResourceType, NamedResource)>,
 }
@@ -139,6 +141,11 @@ impl Encoded {
     /// Returns the size of the encoded resource in bytes.
     pub(crate) fn size(&self) -> usize {
         self.parts().iter().map(|part| part.len()).sum()
+    }
+
+    /// Returns the encoding, without the name and address of a listener.
+    pub(crate) fn body(&self) -> &[u8] {
+        self.shared.as_deref().unwrap_or(&self.head.value)
     }
 
     fn parts(&self) -> [&[u8]; 2] {

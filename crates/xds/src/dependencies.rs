@@ -26,7 +26,7 @@ pub struct Dependencies {
 /// proxies share alive.
 #[derive(Debug, Clone, Default)]
 pub struct PlanState {
-    outbounds: Box<[BoundOutbound]>,
+    pub(crate) outbounds: Box<[BoundOutbound]>,
     _ingress_clusters: Box<[Shared<ClusterPlan>]>,
     _hostnames: Box<[Shared<HostnamePlan>]>,
     whole: Option<Arc<WholeProxy>>,

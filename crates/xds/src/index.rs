@@ -10,6 +10,9 @@ use crate::World;
 /// Placeholder address (RFC 5737) for DNS names, which only the zone can resolve.
 const UNRESOLVED: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
+/// A changed MeshService searches all instances, so with more of them a new index is faster.
+const MAX_CHANGED_SERVICES: usize = 64;
+
 /// A zone's view of a snapshot, with all mTLS transitions completed. Clones are cheap.
 #[derive(Debug, Clone)]
 pub struct ZoneIndex {
@@ -31,6 +34,11 @@ impl ZoneIndex {
     pub fn advance(&self, state: &Snapshot) -> Self {
         let (mut visible, mut world) = (self.visible.clone(), self.world.clone());
         let delta = state.since(&self.source);
+        if delta.keys().filter(|key| key.kind() == Kind::MeshService).count() > MAX_CHANGED_SERVICES
+        {
+            return Self::new(state, world.zone());
+        }
+
         for key in delta.keys() {
             match state.get(key).filter(|resource| is_visible(state, world.zone(), resource)) {
                 Some(resource) => visible.put(resource.clone()),

@@ -11,7 +11,7 @@ use higuma_model::{Capabilities, Capability, Key, Kind, Loopback};
 
 use crate::patch::PatchStatus;
 use crate::rejected::RejectedServices;
-use crate::{PlanState, Session};
+use crate::{PlanState, Reduction, Session};
 
 /// A proxy: the key of its resource, and the zone that serves it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +34,7 @@ pub struct Proxy {
     pub patches: PatchStatus,
     pub rejected: RejectedServices,
     pub host: HostPolicy,
+    pub reduction: Option<Reduction>,
 }
 
 /// What the operator of a proxy's host lets policies do there.
@@ -87,6 +88,7 @@ impl Proxy {
             patches: PatchStatus::default(),
             rejected: RejectedServices::default(),
             host: HostPolicy::UNRESTRICTED,
+            reduction: None,
         }
     }
 

@@ -30,6 +30,7 @@ use super::streams::Streams;
 
 /// Maximum number of proxies listed in a report. Lagging proxies come first.
 const MAX_LAGGARDS: usize = 16;
+const MAX_REASON_CHARS: usize = 2_000;
 
 /// The latest report of each zone, received directly or from a peer node.
 #[derive(Clone)]
@@ -58,7 +59,7 @@ impl Reports {
     }
 
     /// Records a report, unless the zone is unknown or its versions belong to another cluster.
-    pub(super) fn record(&self, report: ZoneReport) {
+    pub(super) fn record(&self, mut report: ZoneReport) {
         let snapshot = self.store.snapshot();
         let known = snapshot.get(&Key::new(Kind::Zone, "", &report.zone)).is_some();
         let same_cluster = is_in_history(&snapshot, &report);
@@ -66,6 +67,13 @@ impl Reports {
             tracing::debug!(zone = report.zone, known, same_cluster, "ignoring zone report");
             return;
         }
+
+        let zone = snapshot.zone(&report.zone);
+        report.skipped.retain(|skipped| skipped.mesh.is_empty() || zone.may_serve(&skipped.mesh));
+        for laggard in &mut report.laggards {
+            laggard.reason = laggard.reason.chars().take(MAX_REASON_CHARS).collect();
+        }
+
         let reached = effective_version(&snapshot, &report.zone, report.received);
         let reported =
             ReceivedReport { received_at: Instant::now(), reached, report: Box::new(report) };
@@ -233,8 +241,9 @@ fn is_in_history(snapshot: &Snapshot, report: &ZoneReport) -> bool {
 }
 
 fn lists_all_laggards(report: &ZoneReport) -> bool {
-    let current = report.laggards.last().is_some_and(|last| last.version >= report.received);
-    report.pending.is_empty() && (current || report.laggards.len() < MAX_LAGGARDS)
+    let late = report.laggards.iter().filter(|laggard| laggard.version < report.received).count();
+    let has_all_late = late >= report.behind as usize + report.silent as usize;
+    report.pending.is_empty() && (has_all_late || report.laggards.len() < MAX_LAGGARDS)
 }
 
 /// Returns the snapshot's version if no change after `version` affects the zone, otherwise

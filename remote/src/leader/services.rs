@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::slice::from_ref;
 
-use higuma_model::{Key, Kind, Labels, MESH_SERVICE_GENERATOR, Operation, labels};
-use higuma_xds::{ServiceUpdate, World};
+use higuma_model::{Key, Kind, Labels, MESH_SERVICE_GENERATOR, Operation, QuotaExceeded, labels};
+use higuma_xds::{MeshService, ServiceUpdate, World};
 use tokio::time::Instant;
 
 use super::vips::RETENTION;
@@ -37,27 +37,44 @@ impl Planner<'_> {
             let generated = [(labels::MANAGED_BY.to_owned(), MESH_SERVICE_GENERATOR.to_owned())];
             let labels =
                 stored.map_or_else(|| Labels::from(generated), |stored| stored.labels.clone());
-            let put = match self.role.labeled_draft(key.clone(), &labels, &**spec) {
-                Ok(draft) => Operation::Put(draft),
-                Err(violations) => {
-                    tracing::error!(%key, ?violations, "generated an invalid resource");
-                    continue;
-                }
-            };
-            if stored.is_none()
-                && let Err(error) =
-                    self.snapshot.charge(self.context.quotas, &self.role.owner(), from_ref(&put))
+            let Err(error) = self.put_service(&key, &labels, spec) else { continue };
+            exceeded = Some(error);
+
+            // Other zones must still learn whether it is available.
+            if let Some(Ok(current)) = stored.map(|stored| stored.decode::<MeshService>())
+                && current.state != spec.state
             {
-                exceeded = Some(error);
-                continue;
+                let mut smaller = MeshService { state: spec.state, ..current };
+                if smaller.identities.is_empty() {
+                    smaller.identities.extend(spec.identities.first().cloned());
+                }
+                exceeded = self.put_service(&key, &labels, &smaller).err().or(exceeded);
             }
-            self.require_unchanged(key);
-            self.plan.operations.push(put);
         }
         let was_exceeded = std::mem::replace(&mut self.state.omits_services, exceeded.is_some());
         if let Some(error) = exceeded.filter(|_| !was_exceeded) {
             tracing::warn!(%error, "some MeshServices are not generated");
         }
         self.state.unused_services.values().min().map(|since| *since + RETENTION)
+    }
+
+    fn put_service(
+        &mut self,
+        key: &Key,
+        labels: &Labels,
+        spec: &MeshService,
+    ) -> Result<(), QuotaExceeded> {
+        let put = match self.role.labeled_draft(key.clone(), labels, spec) {
+            Ok(draft) => Operation::Put(draft),
+            Err(violations) => {
+                tracing::error!(%key, ?violations, "generated an invalid resource");
+                return Ok(());
+            }
+        };
+
+        self.snapshot.charge(self.context.quotas, &self.role.owner(), from_ref(&put))?;
+        self.require_unchanged(key.clone());
+        self.plan.operations.push(put);
+        Ok(())
     }
 }

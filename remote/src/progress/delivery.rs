@@ -184,7 +184,7 @@ fn add_silent(report: &mut ZoneReport, silent: &[Key]) {
         reason: SILENT.to_owned(),
     });
     report.laggards.splice(at..at, listed);
-    report.laggards.truncate(MAX_LAGGARDS);
+    super::truncate_laggards(&mut report.laggards);
 }
 
 #[cfg(test)]

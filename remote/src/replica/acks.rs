@@ -7,7 +7,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use higuma_api::progress::MeshVersions;
+use higuma_api::progress::{Laggard, MeshVersions};
 use higuma_kds::inbox::Skipped;
 use higuma_model::Key;
 use higuma_xds::Versions;
@@ -30,6 +30,12 @@ pub(crate) struct AckState {
 }
 
 impl AckState {
+    /// Returns the fault to report: one that keeps the proxy outdated, or else the first. It is empty if there is none.
+    pub(crate) fn main_fault(&self) -> &str {
+        let stuck = self.faults.iter().find(|fault| Laggard::is_stuck(fault));
+        stuck.or_else(|| self.faults.first()).map_or("", String::as_str)
+    }
+
     fn is_behind(&self) -> bool {
         self.applied.is_none_or(|applied| applied.local < self.target.local)
     }

@@ -6,7 +6,7 @@ use envoy_types::pb::envoy::config::core::v3::Node;
 use envoy_types::pb::google::protobuf::value::Kind as ValueKind;
 use higuma_model::{
     Admission, Capabilities, Document, Key, Principal, QuotaExceeded, Rejection, RequestId,
-    UniqueKeys,
+    UniqueKeys, labels,
 };
 use higuma_xds::{HostPolicy, Proxy};
 use tonic::Status;
@@ -74,6 +74,23 @@ pub(crate) enum AdmissionError {
 
 /// Checks a proxy's document against the state; the registrar writes it.
 pub(crate) fn check_admission(zone: &Zone, document: &Document) -> Result<(), AdmissionError> {
+    match check_document(zone, document) {
+        // A running pod must be able to reconnect. The registrar stores what fits.
+        Err(AdmissionError::Full(_)) if is_stored_pod(zone, document) => Ok(()),
+        result => result,
+    }
+}
+
+fn is_stored_pod(zone: &Zone, document: &Document) -> bool {
+    let Some(uid) = document.labels.get(labels::POD_UID) else { return false };
+    let snapshot = zone.store.snapshot();
+    snapshot
+        .get(&document.key())
+        .is_some_and(|stored| stored.labels.get(labels::POD_UID) == Some(uid))
+}
+
+/// Checks that all of a proxy's document can be stored.
+pub(super) fn check_document(zone: &Zone, document: &Document) -> Result<(), AdmissionError> {
     let snapshot = zone.store.snapshot();
     let id = RequestId { at: now(), random: random() };
     let admission = Admission {

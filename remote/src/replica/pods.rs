@@ -3,7 +3,7 @@
 //! A pod's proxy is registered because it has a stream, as on a VM. The API server only tells what the
 //! proxy is, and the last known state stays in effect while it is down.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,18 +11,19 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use higuma_kubernetes::{Cluster, Importer, PodError, Target, Watcher};
 use higuma_model::spec::DataplaneInsight;
-use higuma_model::{Kind, Resource, Snapshot};
+use higuma_model::{Kind, QuotaExceeded, Rejection, Resource, Snapshot, quota_remedy};
 use higuma_rest::{Api, stateful_set};
 use higuma_serve::{Readiness, Tasks};
 use higuma_store::Store;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
+use tonic::Status;
 
 use crate::flags::RunArgs;
 use crate::leader::wait_for_leadership;
 use crate::replica::authn::Principal;
 use crate::replica::connected::{ConnectedProxy, ProxyTable};
-use crate::replica::handshake::{AdmissionError, check_admission};
+use crate::replica::handshake::{AdmissionError, check_document};
 use crate::replica::registrar::plan::insight_key;
 use crate::replica::verified::{VerifiedProxy, VerifyError};
 use crate::zone::Zone;
@@ -32,6 +33,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest time that a terminating pod stays ready for lack of a replacement. Shorter than the
 /// time for which `POST /drained` waits.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(4);
+/// Interval between attempts to admit the changes of pods whose namespace is full.
+const QUOTA_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts watching the cluster. Returns `None` outside Kubernetes.
 pub(crate) async fn watch(
@@ -66,38 +69,65 @@ pub(crate) async fn run(zone: Arc<Zone>, api: Arc<Api>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns whether the caller's pod no longer exists.
-pub(super) fn is_deleted(zone: &Zone, caller: &Principal) -> bool {
-    matches!(
-        VerifiedProxy::for_pod(zone, caller, true),
-        Some(Err(VerifyError::Pod(PodError::Unknown(_))))
-    )
+/// Fails if the caller is a pod that no longer defines a proxy, and so has no identity to renew.
+pub(super) fn check_current(zone: &Zone, caller: &Principal) -> Result<(), Status> {
+    match VerifiedProxy::for_pod(zone, caller, true) {
+        Some(Err(VerifyError::Pod(PodError::Unknown(_)))) => {
+            Err(Status::unauthenticated("the pod was deleted"))
+        }
+        Some(Err(VerifyError::Invalid(violations))) => {
+            Err(Status::invalid_argument(Rejection::Invalid(violations).to_string()))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Keeps the connected proxies in line with their pods.
 async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
-    let (mut clusters, mut tables) = (watcher.cluster(), zone.connected.watch());
-    let mut before = (Cluster::default(), ProxyTable::default());
+    let mut clusters = watcher.cluster();
+    let mut tables = zone.connected.watch();
+    let mut snapshots = zone.store.watch();
+
+    let mut previous_cluster = Cluster::default();
+    let mut previous_table = ProxyTable::default();
     // The terminating pods whose readiness depends on the store, and when each stops waiting.
-    let (mut snapshots, mut waiting) = (zone.store.watch(), BTreeMap::new());
+    let mut waiting = BTreeMap::new();
+    let mut over_quota = BTreeSet::new();
+    let mut next_retry = Instant::now();
+
     loop {
         snapshots.mark_unchanged();
-        let (cluster, table) =
-            (clusters.borrow_and_update().clone(), tables.borrow_and_update().clone());
-        let mut keys = cluster.changed_proxies(&before.0);
+        let cluster = clusters.borrow_and_update().clone();
+        let table = tables.borrow_and_update().clone();
+        let now = Instant::now();
+        let deadlines = std::mem::take(&mut waiting);
+
+        let mut keys = cluster.changed_proxies(&previous_cluster);
         // A new stream may have been verified against an earlier state.
-        keys.extend(table.changed_since(&before.1));
-        let (now, deadlines) = (Instant::now(), std::mem::take(&mut waiting));
+        keys.extend(table.changed_since(&previous_table));
         keys.extend(deadlines.keys().cloned());
+        if now >= next_retry {
+            keys.append(&mut over_quota);
+            next_retry = now + QUOTA_RETRY_INTERVAL;
+        }
+
         for proxy in keys.iter().filter_map(|key| table.get(key)) {
             let key = proxy.verified.key();
             let deadline = deadlines.get(key).copied().unwrap_or(now + REPLACEMENT_TIMEOUT);
-            if refresh(zone, proxy, now < deadline) {
-                waiting.insert(key.clone(), deadline);
+            match refresh(zone, proxy, now < deadline) {
+                PodState::Settled => {}
+                PodState::AwaitsReplacement => {
+                    waiting.insert(key.clone(), deadline);
+                }
+                PodState::OverQuota => {
+                    over_quota.insert(key.clone());
+                }
             }
             tokio::task::consume_budget().await;
         }
-        before = (cluster, table);
+        previous_cluster = cluster;
+        previous_table = table;
+
         let next = waiting.values().copied().filter(|deadline| now < *deadline).min();
         // Neither sender is dropped before the zone.
         tokio::select! {
@@ -105,43 +135,70 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
             _ = tables.changed() => {}
             Ok(()) = snapshots.changed(), if !waiting.is_empty() => {}
             () = sleep_until(next.unwrap_or(now)), if next.is_some() => {}
+            () = sleep_until(next_retry), if !over_quota.is_empty() => {}
         }
     }
 }
 
-/// Returns whether the proxy must be refreshed again when the store changes.
-fn refresh(zone: &Zone, proxy: &ConnectedProxy, may_wait: bool) -> bool {
-    let (principal, key) = (proxy.verified.principal(), proxy.verified.key());
-    match VerifiedProxy::for_pod(zone, principal, may_wait).filter(|_| !proxy.leaving) {
-        Some(Ok(mut verified)) => {
-            let mut is_over_quota = false;
-            if let Err(AdmissionError::Full(error)) =
-                check_admission(zone, &verified.document().unpack())
-            {
-                Arc::make_mut(&mut verified)
-                    .add_problem(format!("the pod's new Services or labels are rejected: {error}"));
-                is_over_quota = true;
-            }
+/// What a pod's proxy depends on, besides its cluster.
+enum PodState {
+    Settled,
+    /// It must be derived again when the store changes.
+    AwaitsReplacement,
+    OverQuota,
+}
 
-            // The certificate must follow the pod's labels, even if its stored Dataplane cannot.
-            let needs_plan = verified.problems() != proxy.verified.problems()
-                || is_over_quota && verified.document() != proxy.verified.document();
-            let awaits_replacement = verified.awaits_replacement();
-            zone.connected.update(proxy.stream, verified);
-            if needs_plan {
-                zone.fanout.replan(key);
-            }
-            return awaits_replacement || is_over_quota;
-        }
+/// Derives the proxy of a pod again.
+fn refresh(zone: &Zone, proxy: &ConnectedProxy, may_wait: bool) -> PodState {
+    let principal = proxy.verified.principal();
+    match VerifiedProxy::for_pod(zone, principal, may_wait).filter(|_| !proxy.leaving) {
+        Some(Ok(verified)) => return replace(zone, proxy, verified),
         Some(Err(VerifyError::Pod(PodError::Unknown(_)))) => {
             zone.connected.leave(principal, &proxy.instance);
         }
         Some(Err(VerifyError::Invalid(violations))) => {
-            tracing::warn!(proxy = %key, ?violations, "ignored a change that makes a pod's proxy invalid");
+            let key = proxy.verified.key();
+            tracing::warn!(proxy = %key, ?violations, "a change has made a pod's proxy invalid");
+            zone.fanout.replan(key);
         }
         _ => {}
     }
-    false
+    PodState::Settled
+}
+
+fn replace(zone: &Zone, proxy: &ConnectedProxy, mut verified: Arc<VerifiedProxy>) -> PodState {
+    let mut state = PodState::Settled;
+    let mut needs_plan = false;
+    if let Err(AdmissionError::Full(error)) = check_document(zone, &verified.document().unpack()) {
+        Arc::make_mut(&mut verified).add_problem(over_quota_problem(&error));
+        state = PodState::OverQuota;
+        // The certificate must follow the pod's labels, even if its stored Dataplane cannot.
+        needs_plan = verified.document() != proxy.verified.document();
+    }
+    if verified.awaits_replacement() {
+        state = PodState::AwaitsReplacement;
+    }
+
+    needs_plan |= verified.problems() != proxy.verified.problems();
+    zone.connected.update(proxy.stream, verified);
+    if needs_plan {
+        zone.fanout.replan(proxy.verified.key());
+    }
+    state
+}
+
+/// Omits the current total, because each change of a proxy's problems costs a plan.
+fn over_quota_problem(error: &QuotaExceeded) -> String {
+    let reason = match &error.account {
+        Some(account) => format!(
+            "{account} would exceed its {} quota of {}; {}",
+            error.metric.name(),
+            error.metric.format(error.limit),
+            quota_remedy(account.scope, &account.name, error.metric)
+        ),
+        None => "the zone is full; an administrator can raise --state-quota".to_owned(),
+    };
+    format!("the pod's new Services or labels are rejected: {reason}")
 }
 
 async fn lead(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {

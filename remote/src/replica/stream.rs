@@ -4,6 +4,7 @@
 //! removes the proxy from the connected set.
 
 mod certificate;
+mod quota;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,9 +13,10 @@ use std::time::Duration;
 use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
+use higuma_api::progress::Laggard;
 use higuma_kds::inbox::Skipped;
 use higuma_model::{Key, Kind, Rejection};
-use higuma_xds::{Dependencies, PlanState, Proxy, Session, Versions, unwritable_log};
+use higuma_xds::{Dependencies, Footprint, PlanState, Proxy, Session, Versions, unwritable_log};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
@@ -33,9 +35,6 @@ use crate::zone::{PARTITIONED, Zone, now, random};
 
 /// Maximum faults kept per proxy. The first few are enough to diagnose it.
 const MAX_FAULTS: usize = 8;
-
-const STALLED: &str = "Envoy has not confirmed its latest configuration for over 30 seconds. It may be \
-    overloaded, or waiting for a health check with a long timeout or initialJitter";
 
 /// Maximum number of log files that a proxy can report as unwritable.
 const MAX_UNWRITABLE_LOGS: usize = 64;
@@ -67,6 +66,7 @@ pub(crate) struct ProxyStream {
     mailbox: Arc<Mailbox>,
     session: Session,
     plan: PlanState,
+    footprint: Footprint,
     /// Time of the oldest unacknowledged change.
     unacked_since: Option<Instant>,
     /// The ticks of `credential_timer` that found a change unconfirmed, since the proxy last confirmed one.
@@ -141,6 +141,7 @@ impl ProxyStream {
         let proxy = describe(node, key, &zone);
         let mut stream = Self {
             mailbox: zone.fanout.join(&proxy.key, connection.stream()),
+            footprint: quota::footprint(&zone, &proxy, inbound.caller()),
             agent: zone.agents.join(&proxy, node),
             proxy,
             zone,
@@ -226,9 +227,7 @@ impl ProxyStream {
         if !principal.covers_stored(&snapshot) {
             return Err(register_status(RegisterError::NotCovered(self.proxy.key.clone())));
         }
-        if principal.pod().is_some() && pods::is_deleted(&self.zone, principal) {
-            return Err(Status::unauthenticated("the pod was deleted"));
-        }
+        pods::check_current(&self.zone, principal)?;
         let (Some(credential), None) = (principal.credential(), &self.authn_error) else {
             return Ok(());
         };
@@ -279,7 +278,7 @@ impl ProxyStream {
         self.unacked_since = self.unacked_since.or(work.since);
         let is_active =
             self.registration == Registration::Registered && self.connection.is_current();
-        if !is_active {
+        if !is_active || self.proxy.reduction.is_some() {
             return self.in_turn(Self::generate).await;
         }
         let view = self.zone.views.borrow().clone();
@@ -287,11 +286,11 @@ impl ProxyStream {
         let updates =
             if work.evaluates_policies() { self.in_turn(update).await } else { update(self) };
         match updates {
-            Some(updates) => {
+            Some(updates) if self.footprint.charge_updates(&updates).is_ok() => {
                 self.out.extend(self.session.on_update(updates, work.until));
                 self.record_acks();
             }
-            None => self.in_turn(Self::generate).await,
+            _ => self.in_turn(Self::generate).await,
         }
     }
 
@@ -326,7 +325,7 @@ impl ProxyStream {
         // A pod's identity changes with its Services and labels.
         self.verified = self.connection.verified().unwrap_or_else(|| self.verified.clone());
         self.zone.metrics.planned();
-        let (configured, issue_errors) = self.configure(&view);
+        let Some((configured, issue_errors)) = self.configure_within_quota(&view) else { return };
         self.skipped =
             skipped::describe(&self.zone.role, &view.snapshot, &configured.problems).into();
         let problems = configured.problems.iter().map(ToString::to_string);
@@ -384,7 +383,7 @@ impl ProxyStream {
             self.unconfirmed_ticks = 0;
         }
         let faults = if nacks.is_empty() && self.unconfirmed_ticks > 1 {
-            [STALLED.to_owned()].into_iter().chain(self.faults.iter().cloned()).collect()
+            [Laggard::STALLED.to_owned()].into_iter().chain(self.faults.iter().cloned()).collect()
         } else if nacks.is_empty() {
             self.faults.clone()
         } else {

@@ -40,9 +40,9 @@ struct Tenant {
 const NAMESPACE: Tenant = Tenant {
     node: "remote-east",
     mesh: "default",
-    services: 200,
-    routes: 200,
-    rules_per_route: 28,
+    services: 100,
+    routes: 100,
+    rules_per_route: 56,
     change_interval: Duration::from_millis(100),
 };
 

@@ -88,7 +88,9 @@ async fn delete_manifests(session: &Session, args: &DeleteArgs) -> Result<(), Fa
     }
     let response = send(request.reason(args.audit.reason.clone()).idempotent()?).await?;
     print(transaction::lines(&response.body, None))?;
-    args.waiting.until_propagated(session, response.body["version"].as_u64(), &[]).await
+
+    let deleted = Vec::from_iter(documents.into_iter().map(|document| document.key));
+    args.waiting.until_propagated(session, response.body["version"].as_u64(), &deleted).await
 }
 
 /// Returns the operation of a transaction that deletes `key`.

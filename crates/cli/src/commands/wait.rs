@@ -48,7 +48,17 @@ pub(crate) async fn wait(args: &WaitArgs) -> Result<(), Failure> {
 
 /// Returns the current version of the server's store.
 async fn latest_version(client: &Client) -> Result<u64, Failure> {
-    let version = client.send(&Request::get(&["zones"]).query("size", "1")).await?.version;
+    let list =
+        async |collection| client.send(&Request::get(&[collection]).query("size", "1")).await;
+    let version = match list("zones").await {
+        // A role that is limited to some meshes cannot read zones.
+        Err(CallError::Rejected(rejection))
+            if rejection.status == reqwest::StatusCode::FORBIDDEN =>
+        {
+            list("meshes").await?.version
+        }
+        result => result?.version,
+    };
     version.ok_or_else(|| Failure::new(Exit::Unconfirmed, "the server did not report its version"))
 }
 

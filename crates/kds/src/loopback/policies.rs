@@ -119,10 +119,14 @@ fn with_labels(resource: Resource, count: usize, value_bytes: usize) -> Resource
 #[test]
 fn global_rejects_forged_ingresses() {
     assert_eq!(receive("west", &up(), &ingress("west")).rejected, []);
+    let spec = serde_json::json!({"availableServices": [{"tags": {"a": "x".repeat(60_000)}}]});
+    let with_long_tag = Resource { spec: Spec::Json(spec.to_string().into()), ..ingress("west") };
 
     for (encoding, ingress, reason) in [
         (up(), with_labels(ingress("west"), 1, 1_900_000), "exceeds"),
-        (up(), with_labels(ingress("west"), 150_000, 0), "labels: at most"),
+        (up(), with_labels(ingress("west"), 150_000, 0), "exceeds"),
+        (up(), with_labels(ingress("west"), 1_000, 0), "labels: at most"),
+        (up(), with_long_tag, "tags of at most"),
         // The names that another zone's ingress has at the global, and in its own zone.
         (Direction::ToGlobal("east".into()), ingress("east"), "is not a name of zone west"),
         (to_west(), ingress("west"), "is not a name of zone west"),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use higuma_model::{ClusterId, Key, Kind, Snapshot};
+use higuma_model::{ClusterId, Key, Kind, Owner, Snapshot};
 
 use crate::batch::Position;
 use crate::proto::higuma::commit::ResumeMode;
@@ -97,18 +97,22 @@ pub(super) fn check(
     }
 }
 
+/// Counts only the sender's own resources, so that one zone cannot fence another by removing its own.
 pub(super) fn mass_removal(
     direction: &Direction,
     removed: &[Key],
     local: &Snapshot,
 ) -> Option<Fence> {
+    let sender = direction.sender().map_or(Owner::Global, Owner::zone);
+    let is_own = |key: &&Key| local.get(key).is_some_and(|stored| stored.owner == sender);
+
     let mut by_kind = BTreeMap::<Kind, usize>::new();
-    for key in removed {
+    for key in removed.iter().filter(is_own) {
         *by_kind.entry(key.kind()).or_default() += 1;
     }
     by_kind.into_iter().filter(|(_, removed)| *removed > MASS_REMOVAL_COUNT).find_map(
         |(kind, removed)| {
-            let synced = local.of_kind(kind).filter(|r| direction.may_write(&r.owner));
+            let synced = local.of_kind(kind).filter(|stored| stored.owner == sender);
             let total = synced.count();
             let exceeded = removed * 100 > total * MASS_REMOVAL_PERCENT;
             exceeded.then_some(Fence::MassRemoval { kind, removed, total })

@@ -324,6 +324,38 @@ fn inventory_sync_fences_on_mass_removal() {
 }
 
 #[test]
+fn removals_of_another_zone_do_not_fence() {
+    let mut global = global();
+    let names = Vec::from_iter((0..60).map(|number| format!("ingress-{number}")));
+    global.put_all(Kind::ZoneIngress, &Owner::zone("north"), names);
+    let zone = synced(&global);
+
+    global.delete_all(Kind::ZoneIngress);
+    global.pass_horizon();
+    let mut link = Link::open(&global, zone);
+    link.settle().unwrap();
+    assert_eq!(link.fenced, None);
+    assert_eq!(link.local.of_kind(Kind::ZoneIngress).count(), 0);
+}
+
+#[test]
+fn removals_beyond_the_tombstones_do_not_fence_a_connected_zone() {
+    let mut global = global();
+    for number in 0..60 {
+        global.policy(&format!("p{number}"));
+    }
+    let mut link = Link::open(&global, fresh());
+    link.settle().unwrap();
+
+    global.delete_all(Kind::TrafficPermission);
+    global.pass_horizon();
+    link.sender.update(global.latest()).unwrap();
+    link.settle().unwrap();
+    assert_eq!(link.fenced, None);
+    assert_eq!(link.local.of_kind(Kind::TrafficPermission).count(), 0);
+}
+
+#[test]
 fn rejects_protocol_violations() {
     use crate::batch::position_of;
     use crate::proto::higuma::commit::Step;

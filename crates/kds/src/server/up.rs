@@ -2,48 +2,57 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, PoisonError};
-use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt};
 use higuma_model::Kind;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::task::JoinSet;
 use tonic::{Status, Streaming};
 
 use super::{StreamGuard, SyncService, inbox_status, shutting_down};
 use crate::batch::{Batch, Position};
 use crate::hello::Hello;
+use crate::inbox::Zones;
 use crate::messages::{Request, Response};
 use crate::wire::Direction;
 use crate::{Action, ReceiveError, Receiver};
 
-/// How long the write of a stream that has closed is given to take effect.
-const INTERRUPTED_WRITE_DELAY: Duration = Duration::from_secs(1);
-
 /// Lets the streams of a zone take turns, so that each batch is charged after the previous one.
 #[derive(Default)]
-pub(super) struct Writers(std::sync::Mutex<HashMap<Arc<str>, Arc<Mutex<LastWrite>>>>);
-
-#[derive(Default, PartialEq, Eq)]
-enum LastWrite {
-    #[default]
-    Finished,
-    Started,
-}
+pub(super) struct Writers(std::sync::Mutex<HashMap<Arc<str>, Arc<Mutex<Writer>>>>);
 
 impl Writers {
-    async fn turn(&self, zone: &Arc<str>) -> OwnedMutexGuard<LastWrite> {
+    async fn turn(&self, zone: &Arc<str>) -> OwnedMutexGuard<Writer> {
         let writer = {
             let mut writers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             writers.entry(zone.clone()).or_default().clone()
         };
 
-        let mut last_write = writer.lock_owned().await;
-        if *last_write == LastWrite::Started {
-            tokio::time::sleep(INTERRUPTED_WRITE_DELAY).await;
-            *last_write = LastWrite::Finished;
+        let mut writer = writer.lock_owned().await;
+        // The stream of an unfinished write has closed, so nobody needs its result.
+        let _ = writer.in_progress.join_next().await;
+        writer
+    }
+}
+
+/// The writer of one zone's batches.
+#[derive(Default)]
+struct Writer {
+    /// At most one write. It outlives its stream, because it may be committed anyway.
+    in_progress: JoinSet<Result<(), Status>>,
+}
+
+impl Writer {
+    async fn run(
+        &mut self,
+        write: impl Future<Output = Result<(), Status>> + Send + 'static,
+    ) -> Result<(), Status> {
+        self.in_progress.spawn(write);
+        match self.in_progress.join_next().await {
+            Some(Ok(result)) => result,
+            Some(Err(_)) | None => Err(Status::unavailable("the write was interrupted")),
         }
-        last_write
     }
 }
 
@@ -70,7 +79,7 @@ pub(super) fn stream(
 ) -> BoxStream<'static, Result<Request, Status>> {
     let direction = Direction::ToGlobal(hello.zone);
     let receiver = Receiver::new(direction.clone(), cursor, None);
-    let mut up = ToGlobalStream {
+    let up = ToGlobalStream {
         global,
         guard,
         responses,
@@ -81,7 +90,6 @@ pub(super) fn stream(
         final_status: None,
         closed: false,
     };
-    up.subscribe();
     stream::unfold(up, ToGlobalStream::next).boxed()
 }
 
@@ -89,14 +97,18 @@ impl ToGlobalStream {
     /// Subscribes to every kind that this cluster can store, when the stream opens and again if an
     /// upgrade adds kinds. Those that other zones receive come with an inventory, so the zone sends any
     /// that are missing or were rejected.
-    fn subscribe(&mut self) {
-        let local = self.global.snapshots.borrow().clone();
-        let kinds = self.direction.subscribed_kinds(&local).count();
-        if std::mem::replace(&mut self.subscribed, kinds) < kinds {
-            let mut synced = self.direction.kinds_except_policies();
-            synced.remove(&Kind::ZoneIngress);
-            self.out.extend(self.receiver.resume_subscriptions(&synced, &local));
+    async fn subscribe(&mut self) {
+        let kinds = self.direction.subscribed_kinds(&self.global.snapshots.borrow()).count();
+        if std::mem::replace(&mut self.subscribed, kinds) >= kinds {
+            return;
         }
+
+        // The zone decides both the size of its inventory and how often it connects.
+        let _turn = self.global.writers.turn(&self.guard.hello.zone).await;
+        let local = self.global.snapshots.borrow().clone();
+        let mut synced = self.direction.kinds_except_policies();
+        synced.remove(&Kind::ZoneIngress);
+        self.out.extend(run_blocking(|| self.receiver.resume_subscriptions(&synced, &local)));
     }
 
     async fn next(mut self) -> Option<(Result<Request, Status>, Self)> {
@@ -127,37 +139,29 @@ impl ToGlobalStream {
     /// disconnected.
     async fn step(&mut self) -> Result<bool, Status> {
         self.global.check_admitted(&self.guard.hello)?;
+        self.subscribe().await;
+        if !self.out.is_empty() {
+            return Ok(true);
+        }
+
         let response = tokio::select! {
             () = self.global.stop.cancelled() => return Err(shutting_down()),
             changed = self.global.snapshots.changed() => {
-                self.subscribe();
                 return changed.map(|()| true).map_err(|_| shutting_down());
             }
             response = self.responses.message() => response?,
         };
         let Some(response) = response else { return Ok(false) };
 
-        let mut last_write = self.global.writers.turn(&self.guard.hello.zone).await;
+        let mut writer = self.global.writers.turn(&self.guard.hello.zone).await;
         let local = self.global.snapshots.borrow().clone();
         self.receiver.set_admission_context(self.global.zones.admission_context());
 
-        // Validation can take seconds, which must not hold up Raft or the other zones. The simulation
-        // has a single thread.
-        let receive = || self.receiver.receive(response, &local);
-        let actions = match Handle::current().runtime_flavor() {
-            RuntimeFlavor::CurrentThread => receive(),
-            _ => tokio::task::block_in_place(receive),
-        };
-
-        for action in actions? {
+        for action in run_blocking(|| self.receiver.receive(response, &local))? {
             match action {
                 Action::Reply(request) => self.out.push_back(*request),
                 Action::Apply(batch) => {
-                    *last_write = LastWrite::Started;
-                    let result = write(&self.global, batch).await;
-                    *last_write = LastWrite::Finished;
-
-                    result?;
+                    writer.run(write(self.global.zones.clone(), batch)).await?;
                     self.out.extend(self.receiver.applied());
                 }
                 Action::Fenced(fence) => {
@@ -170,8 +174,17 @@ impl ToGlobalStream {
     }
 }
 
-async fn write(global: &SyncService, batch: Batch) -> Result<(), Status> {
-    global.zones.apply(batch).await.map_err(|error| inbox_status(&error))
+/// Runs work that can take seconds without holding up Raft or the other zones.
+fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::current().runtime_flavor() {
+        // The simulation has a single thread.
+        RuntimeFlavor::CurrentThread => work(),
+        _ => tokio::task::block_in_place(work),
+    }
+}
+
+async fn write(zones: Arc<dyn Zones>, batch: Batch) -> Result<(), Status> {
+    zones.apply(batch).await.map_err(|error| inbox_status(&error))
 }
 
 impl From<ReceiveError> for Status {
@@ -195,9 +208,12 @@ mod tests {
         assert!(try_turn("north").is_none());
         assert!(try_turn("east").is_some());
 
-        *first = LastWrite::Started;
+        let (commit, committed) = tokio::sync::oneshot::channel();
+        assert!(first.run(committed.map(Result::unwrap)).now_or_never().is_none());
         drop(first);
         assert!(try_turn("north").is_none());
+
+        commit.send(Ok(())).unwrap();
         drop(writers.turn(&"north".into()).await);
         assert!(try_turn("north").is_some());
     }

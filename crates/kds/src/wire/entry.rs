@@ -8,7 +8,9 @@ use envoy_types::pb::google::protobuf::value::Kind as Field;
 use envoy_types::pb::google::protobuf::{self, Any, Struct};
 use higuma_model::resource::labels;
 use higuma_model::spec::{Dataplane, Mesh, ZoneIngress};
-use higuma_model::{Audience, Author, Kind, Labels, Owner, Resource, SpecDecodeError, Timestamp};
+use higuma_model::{
+    Audience, Author, Kind, Labels, MAX_RESOURCE_BYTES, Owner, Resource, SpecDecodeError, Timestamp,
+};
 use prost::Message;
 
 use super::rules::{Direction, checked_key, truncate};
@@ -20,6 +22,9 @@ const KUMA_RESOURCE: &str = "type.googleapis.com/kuma.mesh.v1alpha1.KumaResource
 
 /// Metadata key for Higuma's fields.
 const METADATA: &str = "higuma";
+
+/// Larger entries of a zone are not decoded. Admission applies the exact limit.
+const MAX_ZONE_ENTRY_BYTES: usize = MAX_RESOURCE_BYTES / 8 * 9;
 
 /// Encodes a resource with the name and labels that the receiver will store.
 pub(crate) fn encode(
@@ -96,12 +101,20 @@ pub(crate) fn decode(
     if any.type_url != KUMA_RESOURCE {
         return Err(format!("unexpected entry type {}", truncate(&any.type_url)));
     }
+    let is_from_zone = direction.sender().is_some();
+    if is_from_zone && any.value.len() > MAX_ZONE_ENTRY_BYTES {
+        return Err(format!("the resource exceeds {MAX_RESOURCE_BYTES} bytes"));
+    }
+
     let kuma = KumaResource::decode(&*any.value).map_err(|error| error.to_string())?;
     let meta = kuma.meta.ok_or("the entry has no name")?;
     let key = checked_key(kind, &meta.mesh, &meta.name).map_err(|error| error.to_string())?;
     let labels = meta.labels;
     let owner = owner(direction, kind, entry, &labels)?;
     let bytes = kuma.spec.map(|spec| spec.value).unwrap_or_default();
+    if is_from_zone {
+        spec::check_field_count(kind, &bytes).map_err(|error| error.to_string())?;
+    }
     let spec = spec::from_bytes(kind, &bytes).map_err(|error| error.to_string())?;
     let status = match (direction, kuma.status) {
         (Direction::ToGlobal(_), Some(status)) => {

@@ -159,3 +159,23 @@ fn terminating_pod_stays_ready_until_its_replacement_is_stored() {
         assert_eq!((is_ready(&overdue.document), overdue.awaits_replacement), (false, expected));
     }
 }
+
+#[test]
+fn omitted_pod_or_service_keeps_its_stored_inbounds() {
+    let document = cluster().proxy(&identity(), &key(), &snapshot([]), true).unwrap().document;
+    let resource = stored(&document, Owner::zone("east"));
+    let state = snapshot([resource.clone()]);
+    let tags = |document: &Document| document.spec["networking"]["inbound"][0]["tags"].clone();
+
+    let mut without_pod = cluster();
+    without_pod.pods.set(("shop".into(), "api-5f-x".into()), Entry::Omitted);
+    let mut without_service = cluster();
+    without_service.services.set(("shop".into(), "api".into()), Entry::Omitted);
+
+    for cluster in [without_pod, without_service] {
+        let proxy = cluster.proxy(&identity(), &key(), &state, true).unwrap();
+        assert_eq!(tags(&proxy.document), tags(&document));
+        assert!(proxy.problems[0].contains("--quota namespace/shop."));
+        assert!(!cluster.is_deleted(&resource));
+    }
+}

@@ -169,3 +169,19 @@ fn object_cannot_define_another_kind_or_name() {
         assert!(error.contains("is not a field of a TrafficRoute"), "{error}");
     }
 }
+
+#[test]
+fn omitted_service_keeps_its_resource_until_it_is_deleted() {
+    let zone = placement(Role::Standalone("east".into()), "");
+    let mut cluster = cluster();
+    let mut desired = Desired::default();
+    desired.update(cluster.clone(), &snapshot([]), &zone);
+    let document = desired.entries.values().next().unwrap().document.as_ref().unwrap();
+    let state = snapshot([stored(document, zone.role.owner())]);
+
+    for (entry, expected) in [(Entry::Omitted, 0), (Entry::Absent, 1)] {
+        assert!(cluster.services.set(("shop".into(), "api".into()), entry));
+        desired.update(cluster.clone(), &state, &zone);
+        assert_eq!(desired.obsolete(&state, &zone, |_| false).len(), expected);
+    }
+}

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{MAX_RESOURCE_BYTES, join_violations};
 use crate::policy_scope::{self, zone_copy_key};
 use crate::schema::{Source, canonicalize};
-use crate::spec::{ZONE_TAG, Zone};
+use crate::spec::{Inbound, ZONE_TAG, Zone};
 use crate::validate::MAX_LABELS;
 use crate::{Audience, Key, Kind, Owner, Resource, Spec, SyncScope, Timestamp, Violation, labels};
 
@@ -16,6 +16,10 @@ use crate::{Audience, Key, Kind, Owner, Resource, Spec, SyncScope, Timestamp, Vi
 /// up to 128 inbounds.
 const COMPUTED_BYTES: usize = 64 << 10;
 const COMPUTED_LABELS: usize = 32;
+
+/// The limits of validation, with room for computed tags. Other zones copy tags for each port of a service.
+const MAX_TAGS: usize = 80;
+const MAX_TAG_BYTES: usize = 255;
 
 /// An authenticated zone, as the source of resources.
 #[derive(Debug, Clone, Copy)]
@@ -130,13 +134,21 @@ fn with_zone(kind: Kind, spec: &Spec, zone: &str) -> Result<Spec, Violation> {
         fields["zone"] = zone.into();
     }
 
+    let inbounds = fields.pointer("/networking/inbound").and_then(Value::as_array);
+    if inbounds.is_some_and(|inbounds| inbounds.len() > Inbound::MAX_PER_PROXY) {
+        let reason = format!("at most {} are allowed", Inbound::MAX_PER_PROXY);
+        return Err(Violation::new("networking.inbound", reason));
+    }
+
     for pointer in ["/availableServices", "/networking/inbound"] {
         let list = fields.pointer_mut(pointer).and_then(Value::as_array_mut);
         for item in list.into_iter().flatten() {
+            check_tags(item)?;
             overwrite_zone_tag(item, zone);
         }
     }
     if let Some(gateway) = fields.pointer_mut("/networking/gateway") {
+        check_tags(gateway)?;
         overwrite_zone_tag(gateway, zone);
     }
 
@@ -147,6 +159,16 @@ fn with_zone(kind: Kind, spec: &Spec, zone: &str) -> Result<Spec, Violation> {
         Ok(canonical) => Ok(Spec::Json(canonical.spec.to_string().into())),
         Err(violations) => Err(Violation::new("", join_violations(&violations))),
     }
+}
+
+fn check_tags(tagged: &Value) -> Result<(), Violation> {
+    let Some(tags) = tagged["tags"].as_object() else { return Ok(()) };
+    let mut texts = tags.keys().map(String::as_str).chain(tags.values().filter_map(Value::as_str));
+    if tags.len() > MAX_TAGS || texts.any(|text| text.len() > MAX_TAG_BYTES) {
+        let reason = format!("expected up to {MAX_TAGS} tags of at most {MAX_TAG_BYTES} bytes");
+        return Err(Violation::new("tags", reason));
+    }
+    Ok(())
 }
 
 fn overwrite_zone_tag(tagged: &mut Value, zone: &str) {

@@ -2,17 +2,35 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
+use higuma_policy::ANY_SERVICE;
 use higuma_policy::services::{MeshService, MultiZoneService, VirtualOutbound};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::{Account, Metric, QuotaScope};
 use crate::admission::application_namespace;
+use crate::policy_scope::zone_copy_key;
 use crate::spec::{ClusterService, SERVICE_TAG, Tags};
 use crate::{Audience, Author, Key, Kind, Labels, Owner, Resource, labels};
 
 /// What storing and indexing a resource costs besides its content, so that small ones are not free.
 const OVERHEAD_BYTES: u64 = 256;
+
+/// A zone's resource costs at least this much. The global publishes all of a backlog in one step.
+const MIN_ZONE_BYTES: u64 = 1 << 10;
+
+/// Other zones look up each identity of a MeshService for each of its ports. The first is free, so that a
+/// service can always become available.
+const IDENTITIES_PER_SUBSET: usize = 3;
+
+/// The global indexes a zone's inbounds to inspect it, and to check a change.
+const INBOUND_BYTES: u64 = 2 << 10;
+
+/// A subset of `*` is one of every service.
+const WILDCARD_SUBSET_WEIGHT: usize = 32;
+
+/// What an identity, a trust or a collector counts as among the policies. Each change of one copies all.
+const MESH_SETTING_BYTES: u64 = 8 << 10;
 
 /// Parsing and checking Envoy messages in YAML costs this many times more than other policies.
 const PATCH_WEIGHT: u64 = 8;
@@ -22,6 +40,12 @@ const PATCH_WEIGHT: u64 = 8;
 pub(super) struct Charge {
     pub(super) account: Account,
     pub(super) items: Vec<Item>,
+}
+
+impl Charge {
+    fn new(resource: &Resource, scope: QuotaScope, name: &str, items: Vec<Item>) -> Self {
+        Self { account: Account { owner: resource.owner.clone(), scope, name: name.into() }, items }
+    }
 }
 
 /// A part of a [`Charge`].
@@ -38,42 +62,87 @@ impl Item {
     }
 }
 
-/// Returns what a resource adds to its zone, and to its namespace or mesh.
+/// Returns what a resource adds to each of its accounts, from the widest to the narrowest.
 pub(super) fn charges(resource: &Resource) -> Vec<Charge> {
-    let account =
-        |scope, name: &str| Account { owner: resource.owner.clone(), scope, name: name.into() };
-
     let mut common = common_items(resource);
     let mut charges = Vec::new();
     if let Owner::Zone(zone) = &resource.owner {
-        let account = account(QuotaScope::Zone, zone);
-        charges.push(Charge { account, items: [common.clone(), zone_items(resource)].concat() });
+        let items = [common.clone(), zone_items(resource)].concat();
+        charges.push(Charge::new(resource, QuotaScope::Zone, zone, items));
     }
 
-    if let Some(namespace) = tenant_namespace(&resource.key, &resource.labels) {
-        // A token for one mesh can name any namespace, and must not spend what that has in another.
-        let is_vm = resource.key.kind() == Kind::Dataplane
-            && !resource.labels.contains_key(labels::POD_UID);
-        let name = if is_vm { &format!("{}/{namespace}", resource.key.mesh()) } else { namespace };
-        let account = account(QuotaScope::Namespace, name);
-        charges.push(Charge { account, items: [common, namespace_items(resource)].concat() });
-    } else if resource.key.kind() == Kind::Dataplane {
-        let mesh = resource.key.mesh();
-        let Networking { inbound, gateway } = parse::<Dataplane>(resource).networking;
-        for Tagged { tags, .. } in inbound.into_iter().chain(gateway) {
-            let Some(service) = tags.get(SERVICE_TAG) else { continue };
-            let account = account(QuotaScope::Service, &format!("{mesh}/{service}"));
-
-            // The first service pays for the storage.
-            let mut items = std::mem::take(&mut common);
-            items.extend(subsets(mesh, service, &tags));
-            charges.push(Charge { account, items });
+    let kind = resource.key.kind();
+    if kind == Kind::Dataplane {
+        // Only a proxy's own zone enforces these. They would multiply what a zone costs the global.
+        if !is_copy(resource) {
+            charges.extend(dataplane_charges(resource, common));
         }
+    } else if let Some(namespace) = tenant_namespace(&resource.key, &resource.labels) {
+        if kind == Kind::ClusterService {
+            let ports = parse::<ClusterService>(resource).ports.len();
+            common.push(Item::Amount(Metric::ServicePorts, ports as u64));
+        }
+        charges.push(Charge::new(resource, QuotaScope::Namespace, namespace, common));
     } else if let Some(mesh) = resource.key.owning_mesh()
-        && is_charged_to_mesh(resource)
+        && kind.info().author != Author::ControlPlane
     {
-        let account = account(QuotaScope::Mesh, mesh);
-        charges.push(Charge { account, items: common });
+        // A proxy's credential need not cover its whole mesh, so it must not use up the quotas of roles.
+        let is_generated = kind == Kind::MeshService && resource.is_generated();
+        let scope = if is_generated { QuotaScope::Vms } else { QuotaScope::Mesh };
+        charges.push(Charge::new(resource, scope, mesh, common));
+    }
+    charges
+}
+
+/// Returns whether a resource has the name that the global gives to its copy.
+fn is_copy(resource: &Resource) -> bool {
+    let Owner::Zone(zone) = &resource.owner else { return false };
+    let key = &resource.key;
+    zone_copy_key(&Key::new(key.kind(), key.mesh(), resource.display_name()), zone) == *key
+}
+
+fn dataplane_charges(resource: &Resource, mut common: Vec<Item>) -> Vec<Charge> {
+    let mesh = resource.key.mesh();
+    let Networking { inbound, gateway } = parse::<Dataplane>(resource).networking;
+
+    let padding = (inbound.len() as u64 * INBOUND_BYTES).saturating_sub(stored_bytes(resource));
+    common.push(Item::Amount(Metric::Storage, padding));
+
+    let mut with_services = common.clone();
+    for Tagged { tags, .. } in &inbound {
+        with_services.push(Item::distinct(Metric::Services, (mesh, tags.get(SERVICE_TAG))));
+    }
+
+    let mut charges = Vec::new();
+    let is_vm = !resource.labels.contains_key(labels::POD_UID);
+    if is_vm {
+        charges.push(Charge::new(resource, QuotaScope::Vms, mesh, with_services.clone()));
+    }
+
+    if let Some(namespace) = resource.labels.get(labels::NAMESPACE) {
+        let mut items = with_services;
+        for Tagged { tags, .. } in &inbound {
+            items.extend(subsets(mesh, tags));
+        }
+
+        // A token for one mesh can name any namespace, and must not spend what that has in another.
+        let name = if is_vm { &format!("{mesh}/{namespace}") } else { namespace };
+        charges.push(Charge::new(resource, QuotaScope::Namespace, name, items));
+        return charges;
+    }
+
+    for Tagged { tags, .. } in inbound.iter().chain(&gateway) {
+        let Some(service) = tags.get(SERVICE_TAG) else { continue };
+
+        // The first service pays for the storage.
+        let mut items = std::mem::take(&mut common);
+        items.extend(subsets(mesh, tags));
+        charges.push(Charge::new(
+            resource,
+            QuotaScope::Service,
+            &format!("{mesh}/{service}"),
+            items,
+        ));
     }
     charges
 }
@@ -87,13 +156,6 @@ pub(crate) fn tenant_namespace<'a>(key: &'a Key, labels: &'a Labels) -> Option<&
     }
 }
 
-/// A proxy's credential need not cover its whole mesh, so neither it nor its generated MeshService counts.
-fn is_charged_to_mesh(resource: &Resource) -> bool {
-    let kind = resource.key.kind();
-    let is_generated = kind == Kind::MeshService && resource.is_generated();
-    kind.info().author != Author::ControlPlane && !kind.is_proxy() && !is_generated
-}
-
 fn stored_bytes(resource: &Resource) -> u64 {
     resource.size() as u64 + OVERHEAD_BYTES
 }
@@ -101,14 +163,29 @@ fn stored_bytes(resource: &Resource) -> u64 {
 fn common_items(resource: &Resource) -> Vec<Item> {
     let kind = resource.key.kind();
     let mut items = vec![Item::Amount(Metric::Storage, stored_bytes(resource))];
+    if matches!(resource.audience, Audience::AllExcept(_)) {
+        items.push(Item::Amount(Metric::Shared, stored_bytes(resource)));
+    }
     if kind.info().policy.is_some() {
         let is_patch = matches!(kind, Kind::MeshProxyPatch | Kind::ProxyTemplate);
         let weight = if is_patch { PATCH_WEIGHT } else { 1 };
         items.push(Item::Amount(Metric::Policies, weight * stored_bytes(resource)));
     }
 
+    if matches!(kind, Kind::MeshIdentity | Kind::MeshTrust | Kind::MeshOpenTelemetryBackend) {
+        items.push(Item::Amount(Metric::Policies, MESH_SETTING_BYTES.max(stored_bytes(resource))));
+    }
+    if kind == Kind::ExternalService {
+        items.extend(subsets(resource.key.mesh(), &parse::<Tagged>(resource).tags));
+    }
+
     let ports = match kind {
-        Kind::MeshService => resource.decode::<MeshService>().map_or(0, |spec| spec.ports.len()),
+        Kind::MeshService => {
+            let Ok(MeshService { ports, identities, .. }) = resource.decode() else { return items };
+            let pairs = ports.len() * identities.len().saturating_sub(1);
+            items.push(Item::Amount(Metric::Subsets, (pairs / IDENTITIES_PER_SUBSET) as u64));
+            ports.len()
+        }
         Kind::MeshMultiZoneService => {
             resource.decode::<MultiZoneService>().map_or(0, |spec| spec.ports.len())
         }
@@ -131,7 +208,10 @@ fn common_items(resource: &Resource) -> Vec<Item> {
             items.push(Item::distinct(Metric::OmittedHosts, (mesh, tags)));
         }
         for subset in policy.subsets() {
-            items.push(Item::distinct(Metric::Subsets, (mesh, subset)));
+            let weight = if *subset.service == *ANY_SERVICE { WILDCARD_SUBSET_WEIGHT } else { 1 };
+            for part in 0..weight {
+                items.push(Item::distinct(Metric::Subsets, (mesh, subset, part)));
+            }
         }
     }
 
@@ -144,11 +224,14 @@ fn common_items(resource: &Resource) -> Vec<Item> {
 }
 
 fn zone_items(resource: &Resource) -> Vec<Item> {
-    let mut items = Vec::new();
-    if matches!(resource.audience, Audience::AllExcept(_)) {
-        items.push(Item::Amount(Metric::Shared, stored_bytes(resource)));
+    let mut min_bytes = MIN_ZONE_BYTES;
+    if resource.key.kind() == Kind::Dataplane {
+        let inbounds = parse::<Dataplane<IgnoredAny>>(resource).networking.inbound.len();
+        min_bytes = min_bytes.max(inbounds as u64 * INBOUND_BYTES);
     }
 
+    let padding = min_bytes.saturating_sub(stored_bytes(resource));
+    let mut items = vec![Item::Amount(Metric::Storage, padding)];
     if resource.key.kind() == Kind::ZoneIngress {
         items.push(Item::Amount(Metric::Ingresses, 1));
         for offer in parse::<Ingress>(resource).available_services {
@@ -158,27 +241,9 @@ fn zone_items(resource: &Resource) -> Vec<Item> {
     items
 }
 
-fn namespace_items(resource: &Resource) -> Vec<Item> {
-    let mesh = resource.key.mesh();
-    let mut items = Vec::new();
-
-    if resource.key.kind() == Kind::ClusterService {
-        let ports = parse::<ClusterService>(resource).ports.len();
-        items.push(Item::Amount(Metric::ServicePorts, ports as u64));
-    }
-
-    if resource.key.kind() == Kind::Dataplane {
-        for Tagged { tags, .. } in parse::<Dataplane>(resource).networking.inbound {
-            let Some(service) = tags.get(SERVICE_TAG) else { continue };
-            items.push(Item::distinct(Metric::Services, (mesh, service)));
-            items.extend(subsets(mesh, service, &tags));
-        }
-    }
-    items
-}
-
 /// Returns the subsets of a service that an inbound belongs to: one for each tag, and one for all.
-fn subsets(mesh: &str, service: &str, tags: &Tags) -> impl Iterator<Item = Item> {
+fn subsets(mesh: &str, tags: &Tags) -> impl Iterator<Item = Item> {
+    let service = tags.get(SERVICE_TAG);
     let all = Item::distinct(Metric::Subsets, (mesh, Vec::from_iter(tags.iter())));
     tags.iter().map(move |tag| Item::distinct(Metric::Subsets, (mesh, service, tag))).chain([all])
 }
@@ -197,15 +262,15 @@ struct Ingress {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Dataplane {
-    networking: Networking,
+struct Dataplane<T: Default = Tagged> {
+    networking: Networking<T>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Networking {
-    inbound: Vec<Tagged>,
-    gateway: Option<Tagged>,
+struct Networking<T: Default> {
+    inbound: Vec<T>,
+    gateway: Option<T>,
 }
 
 /// An inbound, a gateway, or an entry of `availableServices`.

@@ -11,6 +11,8 @@ use crate::{Audience, Principal, Resource};
 /// Growth that is always allowed for a registered proxy, so that its health can change, and a newer
 /// control plane can add a label.
 const PROXY_SLACK_BYTES: u64 = 4 << 10;
+/// The same for a total that is a sixteenth above its limit, so that repeated changes gain little.
+const MIN_PROXY_SLACK_BYTES: u64 = 256;
 
 /// The totals of one account.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -135,7 +137,13 @@ impl Ledger {
         }
 
         let is_registered_proxy = principal == Principal::Proxy && old.is_some();
-        let slack = if is_registered_proxy { PROXY_SLACK_BYTES } else { 0 };
+        let ceiling = |metric: Metric, used: u64, limit: u64| {
+            if !is_registered_proxy || !metric.is_in_bytes() {
+                return limit.max(used);
+            }
+            let is_far_above = used.saturating_sub(limit) > limit / 16;
+            limit.max(used + if is_far_above { MIN_PROXY_SLACK_BYTES } else { PROXY_SLACK_BYTES })
+        };
 
         // A zone's proxies and insights must leave room for what calls between zones depend on.
         let is_informational = principal == Principal::Zone && new.audience == Audience::None;
@@ -143,7 +151,9 @@ impl Ledger {
             |storage: u64| if is_informational { without_reserve(storage) } else { storage };
 
         let limit = usable(quotas.unreserved_total());
-        if principal != Principal::Administrator && next.bytes > limit.max(self.bytes + slack) {
+        if principal != Principal::Administrator
+            && next.bytes > ceiling(Metric::Storage, self.bytes, limit)
+        {
             let amount = next.bytes;
             return Err(QuotaExceeded { account: None, metric: Metric::Storage, amount, limit });
         }
@@ -153,9 +163,8 @@ impl Ledger {
             for metric in Metric::ALL {
                 let Some(limit) = limit_for(principal, quotas, &account, metric) else { continue };
                 let limit = if metric == Metric::Storage { usable(limit) } else { limit };
-                let slack = if metric == Metric::Storage { slack } else { 0 };
                 let amount = next.amount(&account, metric);
-                if amount > limit.max(self.amount(&account, metric) + slack) {
+                if amount > ceiling(metric, self.amount(&account, metric), limit) {
                     return Err(QuotaExceeded { account: Some(account), metric, amount, limit });
                 }
             }

@@ -43,12 +43,15 @@ pub enum QuotaScope {
     Namespace,
     /// The proxies of one `kuma.io/service` that are not in a namespace. Its name is `MESH/SERVICE`.
     Service,
+    /// The proxies of one mesh that are not pods, and the MeshServices that are generated from them.
+    Vms,
     /// The requests of a user who is not an administrator.
     User,
 }
 
 impl QuotaScope {
-    const ALL: [Self; 5] = [Self::Mesh, Self::Zone, Self::Namespace, Self::Service, Self::User];
+    const ALL: [Self; 6] =
+        [Self::Mesh, Self::Zone, Self::Namespace, Self::Service, Self::Vms, Self::User];
 
     pub const fn name(self) -> &'static str {
         match self {
@@ -56,6 +59,7 @@ impl QuotaScope {
             Self::Zone => "zone",
             Self::Namespace => "namespace",
             Self::Service => "service",
+            Self::Vms => "vms",
             Self::User => "user",
         }
     }
@@ -89,12 +93,15 @@ pub enum Metric {
     ProxyMemory,
     /// Bytes that patches add to, or process in, any one sidecar. It is enforced when they are applied.
     Patches,
+    /// Bytes of the Envoy resources that a replica holds for all sidecars of an owner. It is enforced when
+    /// they are configured.
+    Configuration,
     /// Changes per minute, counting one more for each 32 KiB. Further changes are delayed.
     Changes,
 }
 
 impl Metric {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Storage,
         Self::Policies,
         Self::Shared,
@@ -107,6 +114,7 @@ impl Metric {
         Self::Ingresses,
         Self::ProxyMemory,
         Self::Patches,
+        Self::Configuration,
         Self::Changes,
     ];
 
@@ -124,6 +132,7 @@ impl Metric {
             Self::Ingresses => "ingresses",
             Self::ProxyMemory => "proxy-memory",
             Self::Patches => "patches",
+            Self::Configuration => "configuration",
             Self::Changes => "changes",
         }
     }
@@ -131,7 +140,12 @@ impl Metric {
     pub const fn is_in_bytes(self) -> bool {
         matches!(
             self,
-            Self::Storage | Self::Policies | Self::Shared | Self::ProxyMemory | Self::Patches
+            Self::Storage
+                | Self::Policies
+                | Self::Shared
+                | Self::ProxyMemory
+                | Self::Patches
+                | Self::Configuration
         )
     }
 
@@ -152,7 +166,7 @@ const fn default_limit(scope: QuotaScope, metric: Metric, total: u64) -> Option<
         // Every zone stores a mesh's resources, so several full meshes must fit in a zone.
         (QuotaScope::Mesh, Metric::Storage) => 32 * MIB,
         // About 5,000 typical policies.
-        (QuotaScope::Mesh, Metric::Policies) => 4 * MIB,
+        (QuotaScope::Mesh, Metric::Policies | Metric::Shared) => 4 * MIB,
         // Each can select every proxy of the mesh.
         (QuotaScope::Mesh, Metric::MeshServices) => 1_000,
         (QuotaScope::Mesh, Metric::Subsets) => 4_000,
@@ -160,24 +174,33 @@ const fn default_limit(scope: QuotaScope, metric: Metric, total: u64) -> Option<
         (QuotaScope::Mesh, Metric::ProxyMemory) => 512 * MIB,
         // About ten patches that each change a thousand clusters or listeners.
         (QuotaScope::Mesh, Metric::Patches) => 32 * MIB,
+        (QuotaScope::Mesh, Metric::Configuration) => 512 * MIB,
 
         (QuotaScope::Zone, Metric::Storage) => total / 2,
         (QuotaScope::Zone, Metric::Policies | Metric::Shared | Metric::ProxyMemory) => 16 * MIB,
         // A zone publishes half as many, which is about what fits in the list of one ingress.
-        (QuotaScope::Zone, Metric::Services) => 8_000,
-        (QuotaScope::Zone, Metric::MeshServices | Metric::Subsets) => 20_000,
+        (QuotaScope::Zone, Metric::Services | Metric::MeshServices) => 8_000,
+        (QuotaScope::Zone, Metric::Subsets) => 20_000,
         (QuotaScope::Zone, Metric::Ingresses) => 24,
         (QuotaScope::Zone, Metric::Changes) => 1_200,
 
         (QuotaScope::Namespace | QuotaScope::Service, Metric::Storage) => 32 * MIB,
         (QuotaScope::Namespace, Metric::ServicePorts) => 2_000,
         (QuotaScope::Namespace, Metric::Policies) => MIB / 2,
-        (QuotaScope::Namespace, Metric::Services | Metric::MeshServices) => 200,
+        (QuotaScope::Namespace, Metric::Shared) => MIB,
+        // Each takes about 150 kB in every proxy that may call it.
+        (QuotaScope::Namespace, Metric::Services | Metric::MeshServices) => 100,
+        (QuotaScope::Namespace | QuotaScope::Service, Metric::Configuration) => 64 * MIB,
         (QuotaScope::Namespace | QuotaScope::Service, Metric::Subsets) => 4_000,
         (QuotaScope::Namespace, Metric::ProxyMemory) => 8 * MIB,
         (QuotaScope::Namespace, Metric::OmittedHosts) => 16,
 
-        (QuotaScope::Mesh | QuotaScope::Zone, Metric::OmittedHosts) => 256,
+        (QuotaScope::Vms, Metric::Storage) => 128 * MIB,
+        (QuotaScope::Vms, Metric::Shared) => 4 * MIB,
+        (QuotaScope::Vms, Metric::Services | Metric::MeshServices) => 4_000,
+
+        (QuotaScope::Mesh, Metric::OmittedHosts) => 64,
+        (QuotaScope::Zone, Metric::OmittedHosts) => 256,
         (QuotaScope::Namespace | QuotaScope::User, Metric::Changes) => 600,
         _ => return None,
     })
@@ -213,7 +236,7 @@ pub struct QuotaSetting {
 pub enum InvalidQuota {
     #[error("expected SCOPE[/NAME].METRIC=LIMIT, such as namespace/shop.services=500")]
     Syntax,
-    #[error("unknown scope {0:?}; expected mesh, zone, namespace, service or user")]
+    #[error("unknown scope {0:?}; expected mesh, zone, namespace, service, vms or user")]
     Scope(String),
     #[error("a {scope} has no quota {metric:?}; expected one of {expected}")]
     Metric { scope: &'static str, metric: String, expected: String },

@@ -199,3 +199,34 @@ fn proxies_cannot_displace_the_ingress_of_their_zone() {
         Resource { audience: Audience::AllExcept(Owner::zone("east")), ..policy(None, 4000) };
     ledger.charge(&quotas, Principal::Zone, None, &shared).unwrap();
 }
+
+#[test]
+fn no_tenant_can_fill_a_quota_of_its_zone() {
+    let limit = |scope, metric| Quotas::DEFAULT.limit(scope, "any", metric).unwrap();
+    for metric in [
+        Metric::Storage,
+        Metric::Policies,
+        Metric::Shared,
+        Metric::MeshServices,
+        Metric::Subsets,
+        Metric::OmittedHosts,
+    ] {
+        for tenant in [QuotaScope::Mesh, QuotaScope::Namespace] {
+            assert!(4 * limit(tenant, metric) <= limit(QuotaScope::Zone, metric), "{metric:?}");
+        }
+    }
+}
+
+#[test]
+fn global_keeps_no_accounts_for_the_services_of_a_zone() {
+    let scopes = |resource: &Resource| {
+        Vec::from_iter(charge::charges(resource).iter().map(|charge| charge.account.scope))
+    };
+    let mut proxy =
+        dataplane("web").tag("kuma.io/service", "web").inbound(80).resource(Owner::zone("east"), 1);
+    assert_eq!(scopes(&proxy), [QuotaScope::Zone, QuotaScope::Vms, QuotaScope::Service]);
+
+    proxy.labels.insert(labels::DISPLAY_NAME.to_owned(), "web".to_owned());
+    proxy.key = crate::policy_scope::zone_copy_key(&proxy.key, "east");
+    assert_eq!(scopes(&proxy), [QuotaScope::Zone]);
+}

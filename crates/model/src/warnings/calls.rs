@@ -19,6 +19,9 @@ const MAX_CALLERS: usize = 200;
 /// for meshes of any size.
 pub(super) const MAX_EVALUATIONS: usize = 1_000_000;
 
+/// Maximum number of denied pairs of services that are collected.
+const MAX_PAIRS: usize = 50_000;
+
 /// The calls that a change denies.
 #[derive(Default)]
 pub(super) struct DeniedCalls {
@@ -118,13 +121,17 @@ pub(super) fn newly_denied(
         let metrics = old.metrics.as_ref().and(new.metrics.as_ref()).map(|(_, tags)| (None, tags));
         for (index, tags) in inbounds.chain(metrics) {
             let to = tags.get(SERVICE_TAG).map_or("", String::as_str);
-            let Some(remaining) = budget.checked_sub(permissions) else {
+            let has_room = denied.pairs.len() < MAX_PAIRS;
+            let Some(remaining) = budget.checked_sub(permissions).filter(|_| has_room) else {
                 denied.truncated = true;
                 return denied;
             };
             *budget = remaining;
             let accesses = [&old, &new]
                 .map(|permissions| permissions.inbound_access(resource, dataplane, index));
+            let matchers = accesses.iter().flatten().map(|inbound| inbound.access.matchers());
+            *budget = budget.saturating_sub(matchers.sum());
+
             let changes_access = accesses[0] != accesses[1];
             if !(changes_access || changes_identities) || !seen.insert((to, accesses.clone())) {
                 continue;

@@ -1,5 +1,6 @@
 //! Detection of services, tags, proxy names and identities in a policy that match no proxy.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use higuma_policy::services::ExternalService;
@@ -20,6 +21,9 @@ pub(super) fn references_proxies(kind: Kind) -> bool {
     !matches!(kind, Kind::Mesh | Kind::HostnameGenerator) && kind.info().author == Author::Operator
 }
 
+/// Pairs of characters that are compared to suggest names in one mesh.
+const MAX_SUGGESTION_STEPS: usize = 50_000_000;
+
 /// The services, tags and proxies of a mesh across all zones.
 pub(super) struct Inventory {
     mesh: String,
@@ -30,6 +34,8 @@ pub(super) struct Inventory {
     tag_sets: BTreeSet<Tags>,
     /// The name, labels and spec of each proxy.
     proxies: Vec<(String, crate::Labels, Dataplane)>,
+    /// The remainder of [`MAX_SUGGESTION_STEPS`].
+    suggestion_steps: Cell<usize>,
 }
 
 impl Inventory {
@@ -55,7 +61,14 @@ impl Inventory {
         let names = state.in_mesh(Kind::MeshService, mesh).map(|service| service.name_at_owner());
         let resources = names.flat_map(|name| [name, name.rsplit_once('.').map_or(name, |n| n.0)]);
         let resources = resources.map(str::to_owned).collect();
-        Self { mesh: mesh.to_owned(), services, resources, tag_sets, proxies }
+        Self {
+            mesh: mesh.to_owned(),
+            services,
+            resources,
+            tag_sets,
+            proxies,
+            suggestion_steps: Cell::new(MAX_SUGGESTION_STEPS),
+        }
     }
 
     /// Returns a warning for each unmatched reference. `budget` is the remainder of
@@ -158,11 +171,18 @@ impl Inventory {
 
     /// Returns a message suffix that suggests a similarly named service, if there is one.
     fn suggestion(&self, name: &str) -> String {
-        let closest = self
-            .services
-            .iter()
-            .map(|service| (strsim::osa_distance(service, name), service))
-            .min();
+        let mut closest = None;
+        for service in self.services.iter().filter(|it| it.len().abs_diff(name.len()) <= 2) {
+            let steps = service.len() * name.len();
+            let Some(remaining) = self.suggestion_steps.get().checked_sub(steps) else { break };
+            self.suggestion_steps.set(remaining);
+
+            let distance = strsim::osa_distance(service, name);
+            if closest.is_none_or(|(least, _)| distance < least) {
+                closest = Some((distance, service));
+            }
+        }
+
         match closest {
             Some((distance, service)) if distance <= 2 && distance < name.chars().count() => {
                 format!("; did you mean {service}?")

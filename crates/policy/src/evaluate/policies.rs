@@ -95,6 +95,11 @@ impl<K: Ord + Clone> Policies<K> {
         self.all.ptr_eq(&other.all)
     }
 
+    /// Returns the number of policies that configure inbounds.
+    pub fn inbound_count(&self) -> usize {
+        self.inbound.len()
+    }
+
     /// Returns whether any policy [needs](Policy::needs_tags_header) the clients' tags.
     pub fn needs_tags_header(&self) -> bool {
         !self.by_tags.is_empty()

@@ -74,7 +74,7 @@ fn server() -> Vec<Route> {
         get("/_quotas", AnyRead, "List the quotas and their use")
             .returns(Content::of::<higuma_api::quota::QuotaUsages>())
             .to(crate::quota::list),
-        get("/_progress", ZONES, "Get the propagation of changes")
+        get("/_progress", AnyRead, "Get the propagation of changes")
             .returns(Content::of::<Propagation>())
             .to(progress::progress),
         get("/_backup", Admin, "Download a backup")

@@ -78,7 +78,7 @@ fn cases() -> Vec<Case> {
         case("GET", "/", all),
         case("GET", "/who-am-i", all),
         case("GET", "/_cluster", readers),
-        case("GET", "/_progress", readers),
+        case("GET", "/_progress", routes),
         case("GET", "/zones", readers),
         case("GET", "/zones/_overview", readers),
         case("GET", "/zoneingresses", readers),

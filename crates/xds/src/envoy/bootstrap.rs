@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
+use higuma_model::vip;
 use serde_json::{Map, Value as Json, json};
 
 use crate::names;
@@ -82,7 +83,19 @@ pub fn bootstrap(request: &BootstrapRequest) -> Json {
             },
         },
         "staticResources": {"clusters": [ads_cluster(request)]},
+        // Statistics are half of the memory of a service, and a proxy never calls most of its services.
+        "deferredStatOptions": {"enableDeferredCreationStats": true},
+        "statsConfig": {"statsMatcher": {"exclusionList": {"patterns": vip_listener_stats()}}},
     })
+}
+
+/// Matches the statistics of the listeners on VIPs. Those of their filters and clusters count the same
+/// traffic by service.
+fn vip_listener_stats() -> Vec<Json> {
+    let (network, prefix_length) = vip::RANGE;
+    let first = network.octets()[0];
+    let last = first | u8::MAX >> prefix_length;
+    (first..=last).map(|octet| json!({"prefix": format!("listener.{octet}.")})).collect()
 }
 
 /// Returns `<mesh>.<name>`, which identifies the resource. Mesh names contain no dots.

@@ -62,7 +62,10 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
     health::configure(&mut cluster, plan);
     set_balancer(&mut cluster, plan.balancer);
     set_discovery(&mut cluster, plan);
-    (plan.name.clone(), Encoded::new(cluster, References::default()))
+
+    let refs =
+        References { has_health_check: plan.health_check.is_some(), ..References::default() };
+    (plan.name.clone(), Encoded::new(cluster, refs))
 }
 
 fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {

@@ -39,7 +39,9 @@ use higuma_model::hostname::Hostname;
 
 use crate::cache::Shared;
 use crate::config::{Config, Encoded, NamedResource, References, ResourceType, ResourceUpdate};
-use crate::plan::{ClusterPlan, HostnamePlan, ListenerPlan, ProxyPlan, RouteTable};
+use crate::plan::{
+    BoundOutbound, ClusterPlan, Handler, HostnamePlan, ListenerPlan, ProxyPlan, RouteTable,
+};
 use crate::proxy::Identity;
 use crate::world::Endpoints;
 
@@ -66,6 +68,25 @@ pub(crate) fn cluster_and_routes(
     let mut resources = vec![cluster.encoded(cluster::encode).1];
     resources.extend(routes.map(|routes| routes.encoded(route::encode).1));
     resources
+}
+
+/// Returns the encoded size of a cluster in bytes.
+pub(crate) fn cluster_size(cluster: &Shared<ClusterPlan>) -> usize {
+    cluster.encoded(cluster::encode).1.size()
+}
+
+/// Encodes the resources of one outbound.
+pub(crate) fn outbound(bound: &BoundOutbound) -> Config {
+    let mut config = Config::default();
+    config.listeners.extend([listener(&bound.listener)]);
+    config.routes.extend([bound.outbound.route.encoded(route::encode)]);
+    if let Handler::Tcp { proxy, ecds: true, .. } = &bound.listener.handler {
+        config.filters.extend([proxy.encoded(filter::encode)]);
+    }
+    for (_, cluster) in &bound.outbound.clusters {
+        config.clusters.extend([cluster.encoded(cluster::encode)]);
+    }
+    config
 }
 
 fn hostname(HostnamePlan { name, address }: &HostnamePlan) -> NamedResource {

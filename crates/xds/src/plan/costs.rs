@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use higuma_model::{Account, Metric, Owner, QuotaScope, quota_remedy};
+use higuma_model::{Account, Metric, Owner, QuotaScope, Quotas, quota_remedy};
 use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
 use higuma_policy::{ChargedItems, Destination, Policy, PolicyRole};
 
 use super::ClusterPlan;
-use crate::world::World;
+use crate::Reduction;
 
 /// Envoy keeps several copies of a setting, and compiles patterns and log formats.
 const EXPANSION: u64 = 32;
@@ -35,6 +35,7 @@ pub(crate) struct OutboundCosts {
 
 /// The part of an outbound's plan that its policies can enlarge.
 pub(super) struct OutboundSize<'a> {
+    /// The routes in Envoy, which has one for each retry rule of a planned route.
     pub(super) routes: usize,
     pub(super) clusters: Vec<&'a ClusterPlan>,
 }
@@ -85,6 +86,11 @@ impl OutboundCosts {
         add(&mut self.shared, balancers, cluster.balancer.table_bytes());
     }
 
+    /// Returns the accounts that pay, possibly more than once.
+    pub(crate) fn accounts(&self) -> impl Iterator<Item = &Account> {
+        self.shared.keys().chain(self.per_listener.keys())
+    }
+
     fn is_empty(&self) -> bool {
         self.shared.is_empty() && self.per_listener.is_empty()
     }
@@ -130,8 +136,10 @@ pub(super) fn accounts(policy: &Policy, site: Site<'_>) -> Vec<Account> {
 }
 
 /// What the charged policies of each account take in one proxy so far.
-#[derive(Debug, Default)]
-pub(super) struct MemoryUsage {
+#[derive(Debug)]
+pub(super) struct MemoryUsage<'a> {
+    quotas: &'a Quotas,
+    reduction: Option<&'a Reduction>,
     bytes: BTreeMap<Account, u64>,
     /// The destinations whose shared costs are included.
     charged: BTreeSet<Destination>,
@@ -139,25 +147,46 @@ pub(super) struct MemoryUsage {
     failures: BTreeMap<Account, usize>,
 }
 
-fn limit(world: &World, account: &Account) -> u64 {
-    world.quotas().limit(account.scope, &account.name, Metric::ProxyMemory).unwrap_or(u64::MAX)
-}
+impl<'a> MemoryUsage<'a> {
+    pub(super) fn new(quotas: &'a Quotas, reduction: Option<&'a Reduction>) -> Self {
+        Self {
+            quotas,
+            reduction,
+            bytes: BTreeMap::new(),
+            charged: BTreeSet::new(),
+            failures: BTreeMap::new(),
+        }
+    }
 
-/// Explains why something of `account` is omitted from a proxy's configuration.
-pub(super) fn over_quota(world: &World, account: &Account) -> String {
-    let charged = match account.scope {
-        QuotaScope::Mesh => "large policies",
-        _ => "producer policies and headless Services",
-    };
-    format!(
-        "the {charged} of {account} would take more than {} bytes in one proxy: \
-         simplify them, or else {}",
-        limit(world, account),
-        quota_remedy(account.scope, &account.name, Metric::ProxyMemory)
-    )
-}
+    fn reduction_of(&self, account: &Account) -> Option<&Reduction> {
+        self.reduction.filter(|reduction| reduction.accounts.contains(account))
+    }
 
-impl MemoryUsage {
+    fn limit(&self, account: &Account) -> u64 {
+        if self.reduction_of(account).is_some() {
+            return 0;
+        }
+        self.quotas.limit(account.scope, &account.name, Metric::ProxyMemory).unwrap_or(u64::MAX)
+    }
+
+    /// Explains why something of `account` is omitted from the proxy's configuration.
+    pub(super) fn over_quota(&self, account: &Account) -> String {
+        if let Some(reduction) = self.reduction_of(account) {
+            return reduction.reason.to_string();
+        }
+
+        let charged = match account.scope {
+            QuotaScope::Mesh => "large policies",
+            _ => "producer policies and headless Services",
+        };
+        format!(
+            "the {charged} of {account} would take more than {} bytes in one proxy: \
+             simplify them, or else {}",
+            self.limit(account),
+            quota_remedy(account.scope, &account.name, Metric::ProxyMemory)
+        )
+    }
+
     /// Returns the accounts whose policies are no longer tried.
     pub(super) fn exhausted(&self) -> Vec<Account> {
         let exhausted = self.failures.iter().filter(|(account, count)| match account.scope {
@@ -169,15 +198,11 @@ impl MemoryUsage {
 
     /// Adds the listeners for the pods of a headless Service. Returns false, and adds nothing, if they
     /// do not fit.
-    pub(super) fn charge_listeners(
-        &mut self,
-        world: &World,
-        account: &Account,
-        count: usize,
-    ) -> bool {
+    pub(super) fn charge_listeners(&mut self, account: &Account, count: usize) -> bool {
+        let limit = self.limit(account);
         let used = self.bytes.entry(account.clone()).or_default();
         let total = *used + count as u64 * LISTENER_BYTES;
-        if total > limit(world, account) {
+        if total > limit {
             return false;
         }
 
@@ -191,7 +216,6 @@ impl MemoryUsage {
     /// Returns an account that would exceed its quota, and adds nothing.
     pub(super) fn charge(
         &mut self,
-        world: &World,
         destination: &Destination,
         costs: &OutboundCosts,
     ) -> Result<(), Account> {
@@ -206,7 +230,7 @@ impl MemoryUsage {
             }
         }
         for (account, bytes) in &added {
-            if self.bytes.get(account).unwrap_or(&0) + bytes > limit(world, account) {
+            if self.bytes.get(account).unwrap_or(&0) + bytes > self.limit(account) {
                 // A zone can invent namespaces, so the failure also counts for the zone.
                 let payers = added.keys().filter(|payer| {
                     *payer == account

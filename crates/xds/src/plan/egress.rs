@@ -37,6 +37,10 @@ const MATCHER_BYTES: u64 = 1 << 10;
 const HEALTH_CHECK_BYTES: u64 = 256 << 10;
 const OUTLIER_SWEEP_BYTES: u64 = 1 << 10;
 
+/// What each byte of a cluster with a health check is charged as. By default, a mesh's fit in one response,
+/// so the other meshes wait for only one round of checks.
+const CHECKED_CLUSTER_WEIGHT: u64 = 512;
+
 /// What each merged value of a `to` item is charged as, and each byte of other policies and of certificates.
 const STEP_BYTES: u64 = 1 << 10;
 const EXPANSION: u64 = 8;
@@ -274,6 +278,13 @@ impl Egress<'_> {
         };
 
         let cluster = self.world.cache().clusters.intern(&cluster);
+        if cluster.health_check.is_some() {
+            let bytes = envoy::cluster_size(&cluster) as u64 * CHECKED_CLUSTER_WEIGHT;
+            if !self.charge(mesh_name, &first.key, bytes) {
+                return;
+            }
+        }
+
         let encode = || envoy::cluster_and_routes(&cluster, route_table.as_ref());
         if let Some(error) = self.proxy.rejected.error(&name, encode) {
             let message = format!("gets no traffic, because the egress rejects it: {error}");

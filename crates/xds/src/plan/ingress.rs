@@ -1,6 +1,6 @@
 //! Traffic from other zones into this zone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_model::Key;
@@ -43,6 +43,7 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
 /// the owner of the host name wins, so a new service cannot take over existing traffic.
 fn collect_sni_routes(world: &World, problems: &mut Vec<Problem>) -> (Vec<Arc<SniRoute>>, bool) {
     let mut has_conflict = false;
+    let mut reported = BTreeSet::new();
     let mut routes = BTreeMap::<&str, &Arc<SniRoute>>::new();
     for (mesh, mesh_world) in world.meshes() {
         let mut services: Vec<_> = mesh_world.services().collect();
@@ -53,7 +54,7 @@ fn collect_sni_routes(world: &World, problems: &mut Vec<Problem>) -> (Vec<Arc<Sn
         });
         for route in services.into_iter().flat_map(|service| service.sni_routes().iter()) {
             for problem in &route.problems {
-                if !problems.contains(problem) {
+                if reported.insert(problem) {
                     problems.push(problem.clone());
                 }
             }

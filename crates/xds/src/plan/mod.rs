@@ -42,6 +42,7 @@ pub(crate) use resources::{
 pub(crate) use whole::WholeProxy;
 
 use crate::cache::{Shared, Slot, WeakSet};
+use crate::footprint::AccountTotal;
 use crate::proxy::{Impact, Problem, Proxy, ProxyKind};
 use crate::world::{Endpoints, MeshWorld, Subset, World};
 use costs::MemoryUsage;
@@ -100,6 +101,7 @@ pub(crate) struct PlanCache {
     filters: WeakSet<Slot<FilterPlan>>,
     clusters: WeakSet<Slot<ClusterPlan>>,
     hostnames: WeakSet<Slot<HostnamePlan>>,
+    pub(crate) footprints: WeakSet<AccountTotal>,
 }
 
 impl ProxyPlan {
@@ -192,7 +194,7 @@ struct Sidecar<'a> {
     tracing: Option<Arc<Tracing>>,
     /// Addresses that have a listener.
     bound_addresses: HashSet<Address>,
-    memory_usage: MemoryUsage,
+    memory_usage: MemoryUsage<'a>,
     plan: ProxyPlan,
 }
 
@@ -276,7 +278,7 @@ impl<'a> Sidecar<'a> {
             tags_header,
             tracing: None,
             bound_addresses,
-            memory_usage: MemoryUsage::default(),
+            memory_usage: MemoryUsage::new(world.quotas(), proxy.reduction.as_ref()),
             plan,
         };
         sidecar.plan.add_notes(proxy.key.mesh(), &sidecar.whole.notes);

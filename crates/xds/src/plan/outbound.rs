@@ -38,7 +38,7 @@ pub(crate) struct Outbound {
     /// Without its routes, which are in `route`.
     pub(crate) plan: OutboundPlan,
     pub(crate) notes: Vec<Note>,
-    pub(super) route: Shared<RouteTable>,
+    pub(crate) route: Shared<RouteTable>,
     pub(crate) clusters: Vec<(Destination, Shared<ClusterPlan>)>,
     pub(crate) costs: OutboundCosts,
     inputs: Inputs,
@@ -256,7 +256,7 @@ impl Sidecar<'_> {
         let mut excluded = self.memory_usage.exhausted();
         let outbound = loop {
             let outbound = self.outbound_without(destination, &excluded);
-            match self.memory_usage.charge(self.world, destination, &outbound.costs) {
+            match self.memory_usage.charge(destination, &outbound.costs) {
                 Ok(()) => break outbound,
                 Err(account) => excluded.push(account),
             }
@@ -286,7 +286,7 @@ impl Sidecar<'_> {
                 continue;
             };
 
-            let reason = costs::over_quota(self.world, account);
+            let reason = self.memory_usage.over_quota(account);
             let message = format!("not applied to traffic to {service:?}, because {reason}");
             problems.insert(Problem::skipped(&policy_key(&self.mesh_name, policy.name()), message));
         }
@@ -420,7 +420,7 @@ impl Sidecar<'_> {
         }
 
         let size = OutboundSize {
-            routes: plan.routes.len(),
+            routes: plan.routes.iter().map(|route| route.retries.len().max(1)).sum(),
             clusters: clusters.iter().map(|(_, cluster)| -> &ClusterPlan { cluster }).collect(),
         };
         let charged = selection.charged_items(&destination.service, cx);

@@ -14,7 +14,7 @@ use higuma_policy::{ANY_SERVICE, Destination, NAMESPACE_LABEL, Tags};
 use super::outbound::VIP_PORT;
 use super::{
     Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HostnamePlan, ListenerPlan,
-    Refusal, Sidecar, Unmatched, UpstreamTls, costs,
+    Refusal, Sidecar, Unmatched, UpstreamTls,
 };
 use crate::cache::Shared;
 use crate::proxy::Problem;
@@ -158,11 +158,11 @@ impl Sidecar<'_> {
                 scope: QuotaScope::Namespace,
                 name: namespace.into(),
             };
-            if !self.memory_usage.charge_listeners(self.world, &account, instances.len()) {
+            if !self.memory_usage.charge_listeners(&account, instances.len()) {
                 let message = format!(
                     "other namespaces cannot call {:?} at its pods' addresses, because {}",
                     service.name,
-                    costs::over_quota(self.world, &account)
+                    self.memory_usage.over_quota(&account)
                 );
                 return self.plan.report(Problem::skipped(pod, message));
             }

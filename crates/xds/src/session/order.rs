@@ -56,6 +56,9 @@ pub(super) fn next_update(session: &mut Session, kind: ResourceType) -> Update {
         // Envoy treats the initial response as complete, and would report readiness too early.
         return Update::Nothing;
     }
+
+    // Each response with a health check delays the next, so these go last and together.
+    pending.sort_by_key(|(_, resource)| resource.refs().has_health_check);
     let ready = take_batch(pending.into_iter());
     if !ready.is_empty() || awaits_first {
         return Update::Upserts(ready);

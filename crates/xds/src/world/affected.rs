@@ -8,6 +8,7 @@ use higuma_model::vip::is_mesh_name;
 use higuma_model::{Key, Kind};
 use higuma_policy::Policy;
 
+use super::scope::RouteReach;
 use super::service::ServiceDiff;
 use super::{MeshWorld, World};
 
@@ -157,7 +158,9 @@ fn add_policy_targets(world: &World, name: &Arc<str>, policy: &Policy, affected:
     affected.proxies.extend(world.egresses.iter().map(|egress| egress.key.clone()));
     // A route can bring another service into the scope of a transparent proxy.
     if policy.redirections().next().is_some() {
-        affected.proxies.extend(mesh.scopes.keys().cloned());
+        let reach = RouteReach::of(policy);
+        let clients = mesh.scopes.iter().filter(|(_, scope)| reach.includes_client(scope));
+        affected.proxies.extend(clients.map(|(key, _)| key.clone()));
     }
     // The metrics listener is not in the index of services.
     let is_metrics = |service: &&str| {

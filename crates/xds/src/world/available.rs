@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_model::spec::{AvailableService, SERVICE_TAG, Tags, ZONE_TAG};
-use higuma_model::{MAX_AVAILABLE_SERVICES_BYTES, Metric, QuotaScope, fair_order};
+use higuma_model::{MAX_AVAILABLE_SERVICES_BYTES, Metric, QuotaScope, fair_order, labels};
 use higuma_policy::services::ServiceId;
 
 use super::affected::ServiceKey;
@@ -20,6 +20,9 @@ const SET_OVERHEAD_BYTES: usize = 72;
 
 /// Services within this many bytes count as equally large. Among those, published entries are kept.
 const QUANTUM_BYTES: usize = 4 << 10;
+
+/// What a namespace publishes beyond this is truncated first.
+const NAMESPACE_SHARE_BYTES: usize = MAX_AVAILABLE_SERVICES_BYTES / 6;
 
 /// Ready instances by mesh and full tag set, in that order. Silent instances are not counted: other zones try
 /// a set with a count of 0 last.
@@ -133,6 +136,17 @@ fn truncate(world: &World, sets: &mut Sets, published: &PublishedCounts<'_>) -> 
     });
     let mut all =
         fair_order(all, QUANTUM_BYTES, |(mesh, tags)| (mesh.clone(), size(world, mesh, tags)));
+
+    // A namespace can join every mesh, and must not get the share of each.
+    let mut by_namespace = BTreeMap::<String, usize>::new();
+    let excess = Vec::from_iter(all.extract_if(.., |(mesh, tags)| {
+        let Some(namespace) = tags.get(labels::NAMESPACE) else { return false };
+        let bytes = by_namespace.entry(namespace.clone()).or_default();
+        *bytes += size(world, mesh, tags);
+        *bytes > NAMESPACE_SHARE_BYTES
+    }));
+    all.extend(excess);
+
     let dropped = all.split_off(count_fitting(world, all.iter()));
     dropped.iter().for_each(|set| {
         sets.remove(set);

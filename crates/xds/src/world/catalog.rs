@@ -15,7 +15,20 @@ use super::scope::{any_caller, bounded_callers};
 use super::service::{Instance, InstanceId, Members, RemoteEndpoints, includes};
 
 /// Maximum number of tag sets that are read for one port of a service in one other zone.
-const MAX_REMOTE_SETS: usize = 256;
+const MAX_REMOTE_SETS: usize = 32;
+/// The same for pairs of a service tag and an ingress, of which one set is always read.
+const MAX_REMOTES: usize = 256;
+
+/// Each port keeps its own list of instances, and one owner can decide both numbers.
+const MAX_PORTS_PER_INSTANCE: usize = 16;
+
+/// An inbound that too many ports select.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "more than {MAX_PORTS_PER_INSTANCE} ports of MeshServices select the same inbound, and the others send it \
+     no traffic: remove some, then restart its proxy"
+)]
+pub(super) struct TooManyPorts;
 
 /// The resources, indexed by what refers to them and by what they select.
 #[derive(Debug, Clone, Default)]
@@ -156,14 +169,22 @@ impl Catalog {
         best.map(|(_, port)| port)
     }
 
-    /// Returns the ports of this zone's MeshServices that lead to an inbound.
+    /// Returns the ports of this zone's MeshServices that lead to an inbound, up to one more than fit.
     fn selecting(&self, proxy: &Proxy<'_>, inbound: &Inbound<'_>) -> BTreeSet<Arc<str>> {
         let pairs = inbound.tags.iter().chain(proxy.labels);
         let pairs = pairs.map(|(key, value)| Term::Selects(key.clone(), value.clone()));
         let names = [Some(proxy.name), proxy.name.rsplit_once('.').map(|(short, _)| short)];
         let names = names.into_iter().flatten().map(|name| Term::Dataplane(name.to_owned()));
         let candidates = pairs.chain(names).flat_map(|term| self.find(term));
-        candidates.flat_map(|resource| targeting(resource, proxy, inbound)).cloned().collect()
+
+        let mut ports = BTreeSet::new();
+        for port in candidates.flat_map(|resource| targeting(resource, proxy, inbound)) {
+            ports.insert(port.clone());
+            if ports.len() > MAX_PORTS_PER_INSTANCE {
+                break;
+            }
+        }
+        ports
     }
 
     /// Returns the MeshServices that a MeshMultiZoneService with this selector consists of.
@@ -232,9 +253,39 @@ impl MeshWorld {
         self.with_inbound((id, instance), |proxy, inbound| self.catalog.selecting(proxy, inbound))
     }
 
+    /// Adds an instance to a port of a MeshService.
+    pub(super) fn join_port(
+        &mut self,
+        port: &Arc<str>,
+        id: &InstanceId,
+        instance: &Instance,
+    ) -> Result<(), TooManyPorts> {
+        let ports = self.ports_by_instance.entry(id.clone()).or_default();
+        if ports.len() == MAX_PORTS_PER_INSTANCE {
+            return Err(TooManyPorts);
+        }
+
+        ports.push(port.clone());
+        self.update_members(port, |members| members.insert(id.clone(), instance.clone()));
+        Ok(())
+    }
+
+    /// Removes all members of a port.
+    pub(super) fn clear_port(&mut self, port: &Arc<str>) {
+        let Some(members) = self.members.remove(port) else { return };
+        for id in members.instances.keys() {
+            if let Some(ports) = self.ports_by_instance.get_mut(id) {
+                ports.retain(|joined| joined != port);
+            }
+        }
+    }
+
     /// Adds the existing instances to the ports of a MeshService of this zone.
-    pub(super) fn select_instances(&mut self, resource: &ServiceResource) {
-        let Backing::Local(selector) = &resource.backing else { return };
+    pub(super) fn select_instances(
+        &mut self,
+        resource: &ServiceResource,
+    ) -> Result<(), TooManyPorts> {
+        let Backing::Local(selector) = &resource.backing else { return Ok(()) };
         let service = selector.dataplane_tags.as_ref().and_then(|tags| tags.get(SERVICE_TAG));
         let candidates: Vec<Members> = match service {
             Some(service) => self.members.get(service.as_str()).cloned().into_iter().collect(),
@@ -244,12 +295,18 @@ impl MeshWorld {
                 by_tag.map(|(_, members)| members.clone()).collect()
             }
         };
+
+        let mut result = Ok(());
         for (id, instance) in candidates.iter().flat_map(|members| &members.instances) {
             let select = |proxy: &Proxy<'_>, at: &Inbound<'_>| targeting(resource, proxy, at);
             for port in self.with_inbound((id, instance), select) {
-                self.update_members(port, |all| all.insert(id.clone(), Instance::clone(instance)));
+                if let Err(error) = self.join_port(port, id, instance) {
+                    result = Err(error);
+                    break;
+                }
             }
         }
+        result
     }
 
     /// Recomputes the members of those `services` that have no Dataplanes of their own.
@@ -287,8 +344,14 @@ impl MeshWorld {
         let ports = self.catalog.parts(labels).flat_map(|part| &part.ports);
         let ports = ports.filter(|part| part.spec.port == port);
         for part in ports.filter_map(|part| self.members.get(&part.id)) {
-            for (id, instance) in &part.instances {
-                members.insert(id.clone(), Instance::clone(instance));
+            if members.instances.is_empty() {
+                members = Members { remotes: OrdMap::new(), ..part.clone() };
+            } else {
+                for (id, instance) in &part.instances {
+                    if !members.instances.contains_key(id) {
+                        members.insert(id.clone(), Instance::clone(instance));
+                    }
+                }
             }
             for remote in part.remotes.values() {
                 remotes_by_zone.entry(&remote.zone).or_default().push(remote);
@@ -310,8 +373,8 @@ fn select_remotes<'a>(
     remotes: impl Iterator<Item = &'a Arc<RemoteEndpoints>>,
     tags: &Tags,
 ) -> OrdMap<Key, Arc<RemoteEndpoints>> {
-    let remotes = Vec::from_iter(remotes.take(MAX_REMOTE_SETS));
-    let allowance = MAX_REMOTE_SETS / remotes.len().max(1);
+    let remotes = Vec::from_iter(remotes.take(MAX_REMOTES));
+    let allowance = MAX_REMOTE_SETS.div_ceil(remotes.len().max(1));
 
     let mut selected = OrdMap::<Key, Arc<RemoteEndpoints>>::new();
     for remote in remotes {

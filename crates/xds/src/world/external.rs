@@ -1,7 +1,7 @@
 //! Servers outside the mesh. With a zone egress, their services have the egresses as instances.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use higuma_model::spec::{EGRESS_IDENTITY, PROTOCOL_TAG, SERVICE_TAG, Tags, ZONE_TAG};
 use higuma_model::{Backing, Key, Kind, holds_ca_key, is_internal_secret};
@@ -16,6 +16,7 @@ use rustls::sign::CertifiedKey;
 use super::MeshWorld;
 use super::egress::Egress;
 use super::service::{Instance, MAX_PORTS, Members, Service, ServiceFacts, includes};
+use crate::cache::WeakSet;
 use crate::proxy::Problem;
 
 /// A MeshExternalService or an ExternalService.
@@ -122,7 +123,7 @@ impl MeshWorld {
                 endpoints: servers.endpoints.clone(),
                 intercepts: false,
                 selection,
-                access: Arc::new(access),
+                access: share(&access),
             }
         };
         if let Some((Backing::External(servers), port)) =
@@ -191,6 +192,12 @@ impl MeshWorld {
         }
         Ok(tls)
     }
+}
+
+/// Returns one copy of equal permissions, which can be large and select every external service.
+fn share(access: &Access) -> Arc<Access> {
+    static SHARED: LazyLock<WeakSet<Access>> = LazyLock::new(WeakSet::default);
+    SHARED.get_or_insert_with(access, |known| known == access, || access.clone())
 }
 
 fn certificates(Pem(pem): &Pem) -> Option<Vec<CertificateDer<'static>>> {

@@ -1,7 +1,6 @@
 //! Service membership within a mesh, and the subsets that routes select.
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use higuma_model::spec::Tags;
@@ -9,7 +8,8 @@ use higuma_policy::{ANY_SERVICE, Destination, Policy};
 use imbl::OrdMap;
 
 use super::MeshWorld;
-use super::service::Members;
+use super::scope::RouteReach;
+use super::service::{Members, includes};
 
 impl MeshWorld {
     pub(super) fn is_empty(&self) -> bool {
@@ -44,10 +44,11 @@ impl MeshWorld {
             count(&mut self.route_subsets, (service, tags), is_added);
         }
         for (service, backend) in policy.redirections() {
-            let backends = self.route_backends.entry(service.into()).or_default();
+            let key = (Arc::from(service), RouteReach::of(policy));
+            let backends = self.route_backends.entry(key.clone()).or_default();
             count(backends, backend, is_added);
             if backends.is_empty() {
-                self.route_backends.remove(service);
+                self.route_backends.remove(&key);
             }
         }
         for tags in policy.omitted_hosts() {
@@ -56,15 +57,20 @@ impl MeshWorld {
     }
 
     /// Returns the tag sets that routes select for a service, by name or through `*`.
-    pub(super) fn route_subsets_for(&self, service: &str) -> BTreeSet<Tags> {
-        let by_name = |name: &str| {
-            let from = (Arc::<str>::from(name), Tags::new());
-            let name = from.0.clone();
-            let range = self.route_subsets.range((Bound::Included(from), Bound::Unbounded));
-            let entries = range.take_while(move |((by_name, _), _)| *by_name == name);
-            entries.map(|((_, tags), _)| tags.clone()).collect::<Vec<_>>()
+    pub(super) fn route_subsets_for(&self, service: &str, members: &Members) -> BTreeSet<Tags> {
+        let by_name = |name: Arc<str>| {
+            let range = self.route_subsets.range((name.clone(), Tags::new())..);
+            range.take_while(move |((found, _), _)| *found == name).map(|((_, tags), _)| tags)
         };
-        by_name(service).into_iter().chain(by_name(ANY_SERVICE)).collect()
+
+        // Every service would have a copy of a large one, and few have such instances.
+        let is_needed = |tags: &&Tags| {
+            let remote = members.remotes.values().flat_map(|remote| &remote.sets);
+            let mut sets = members.sets.keys().chain(remote.map(|(set, _)| set));
+            tags.len() <= 2 || sets.any(|set| includes(set, tags))
+        };
+        let of_any = by_name(ANY_SERVICE.into()).filter(is_needed);
+        by_name(service.into()).chain(of_any).cloned().collect()
     }
 }
 

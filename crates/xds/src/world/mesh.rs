@@ -15,8 +15,8 @@ use imbl::{OrdMap, OrdSet};
 
 use super::ServiceUpdate;
 use super::catalog::Catalog;
-use super::scope::{Callers, Scope};
-use super::service::{Members, Service, ServiceFacts};
+use super::scope::{Callers, RouteReach, Scope};
+use super::service::{InstanceId, Members, Service, ServiceFacts};
 use crate::proxy::Problem;
 
 /// The indexed state of one mesh.
@@ -41,12 +41,14 @@ pub(crate) struct MeshWorld {
     pub(crate) policies: Policies<Key>,
     pub(super) services: OrdMap<Arc<str>, Arc<Service>>,
     pub(super) members: OrdMap<Arc<str>, Members>,
+    /// The ports of MeshServices that each local instance belongs to, if there are any.
+    pub(super) ports_by_instance: OrdMap<InstanceId, Vec<Arc<str>>>,
     /// Reference counts of the subsets that routes use as destinations.
     pub(super) route_subsets: OrdMap<(Arc<str>, Tags), usize>,
     /// Reference counts of the tag sets whose instances retries avoid.
     pub(super) omitted_hosts: OrdMap<Tags, usize>,
     /// Reference counts of the other services to which routes send a service's traffic.
-    pub(super) route_backends: OrdMap<Arc<str>, OrdMap<BackendName, usize>>,
+    pub(super) route_backends: OrdMap<(Arc<str>, RouteReach), OrdMap<BackendName, usize>>,
     pub(crate) catalog: Catalog,
     pub(super) virtual_outbounds: OrdMap<Key, Arc<VirtualOutbound>>,
     pub(super) externals: OrdMap<Key, Arc<ExternalService>>,
@@ -208,8 +210,10 @@ impl Services for MeshWorld {
     }
 
     fn runs_in(&self, service: &str, namespace: &str, zone: Option<&str>) -> bool {
-        let mut homes = self.facts(service).into_iter().flat_map(|facts| &facts.namespaces);
-        homes.any(|home| home.0 == namespace && zone.is_none_or(|zone| *home.1 == *zone))
+        let Some(facts) = self.facts(service) else { return false };
+        let first = (namespace.to_owned(), Arc::from(zone.unwrap_or_default()));
+        let home = facts.namespaces.range(first..).next();
+        home.is_some_and(|home| home.0 == namespace && zone.is_none_or(|zone| *home.1 == *zone))
     }
 
     fn runs_locally_outside(&self, service: &str, namespace: &str) -> bool {

@@ -94,7 +94,7 @@ impl World {
             old.as_ref().map(|old| &old.ports) == new.as_ref().map(|new| &new.ports);
         for resource in old.iter().chain(&new) {
             for port in &resource.ports {
-                mesh.members.remove(&port.id);
+                mesh.clear_port(&port.id);
                 let services = mesh.catalog.including(port).into_iter().chain([port.id.clone()]);
                 stale.services.extend(services.map(in_mesh));
             }
@@ -102,7 +102,10 @@ impl World {
             let lookups = names.into_iter().filter(|_| !are_ports_same).map(lookup_key);
             stale.lookups.extend(lookups.map(in_mesh));
         }
-        new.inspect(|new| mesh.select_instances(new));
+        if let Some(new) = new {
+            mesh.select_instances(&new)
+                .map_err(|error| Problem::skipped(key, error.to_string()))?;
+        }
         result
     }
 
@@ -235,7 +238,9 @@ impl World {
             return;
         }
         let [old, new] = [before.as_deref(), after.as_ref()].map(|service| {
-            service.map(|s| (&s.ports, &s.hosts, &s.facts.port, &s.facts.externals))
+            service.map(|s| {
+                (&s.ports, &s.hosts, &s.facts.port, &s.facts.externals, &s.facts.namespaces)
+            })
         });
         stale.names.extend((old != new).then(|| key.clone()));
         self.replace_host_claims(before.as_deref(), after.as_ref());
@@ -257,7 +262,10 @@ impl World {
         let mut service = match mesh.catalog.port(name) {
             Some(port) => Service::for_port(port, &settings, members, omitted),
             None if members.is_empty() && externals.is_empty() => return None,
-            None => Service::new(name, &settings, members, mesh.route_subsets_for(name), omitted),
+            None => {
+                let subsets = mesh.route_subsets_for(name, &members);
+                Service::new(name, &settings, members, subsets, omitted)
+            }
         };
         service.add_externals(externals);
         service.egresses = egresses.filter(|_| service.facts.is_remote);

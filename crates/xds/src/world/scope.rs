@@ -3,7 +3,7 @@
 //! A scope only saves work: the destination's proxy enforces permissions. So it may include a
 //! service that denies the caller, but must never omit one that allows it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use higuma_model::spec::{Dataplane, MeshServicesMode, SERVICE_TAG, Tags, ZONE_TAG};
@@ -12,8 +12,9 @@ use higuma_policy::plan::{Access, Caller, Client};
 use higuma_policy::services::{ServiceId, ServiceRef};
 use higuma_policy::{
     ANY_SERVICE, BackendName, Context, Destination, Inbound, Labels, NAMESPACE_LABEL, Policy,
-    Proxy, Report, Selection,
+    PolicyRole, Proxy, Report, Selection, Services as _,
 };
+use imbl::OrdMap;
 
 use super::affected::{Affected, ServiceKey};
 use super::refresh::Stale;
@@ -22,6 +23,7 @@ use super::{MeshWorld, World};
 
 /// Maximum number of callers that a zone lists for a service. More are published as any caller.
 const MAX_PUBLISHED_CALLERS: usize = 32;
+const MAX_PUBLISHED_CALLER_BYTES: usize = 4 << 10;
 
 /// If more inbound policies change at once, all callers are recomputed instead of matching each.
 const MAX_MATCHED_POLICIES: usize = 16;
@@ -29,9 +31,48 @@ const MAX_MATCHED_POLICIES: usize = 16;
 /// Larger permissions are taken to allow every caller, because each service would keep a copy of them.
 const MAX_SCOPING_PERMISSION_BYTES: usize = 16 << 10;
 
+/// A service is also taken to allow every caller if its distinct permissions have more matchers, or if
+/// selecting them would compare more pairs of a policy and an inbound.
+const MAX_SCOPING_MATCHERS: usize = 1024;
+const MAX_SCOPING_COMPARISONS: usize = 500_000;
+
 /// If more services of a mesh change at once, all its transparent proxies are replanned instead of
 /// matching each against each service.
 const MAX_MATCHED_SERVICES: usize = 64;
+
+/// A service with more backends in one owner's routes, or with more producers, is taken to be reachable, instead of checking each.
+const MAX_CHECKED_BACKENDS: usize = 64;
+
+/// The calls that a route can redirect.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum RouteReach {
+    Mesh,
+    FromNamespace(Arc<str>),
+    ToNamespace(Arc<str>),
+}
+
+impl RouteReach {
+    pub(super) fn of(policy: &Policy) -> Self {
+        match (policy.role(), policy.namespace()) {
+            (PolicyRole::System, _) | (_, None) => Self::Mesh,
+            (PolicyRole::Producer, Some(namespace)) => Self::ToNamespace(namespace.into()),
+            (_, Some(namespace)) => Self::FromNamespace(namespace.into()),
+        }
+    }
+
+    pub(super) fn includes_client(&self, client: &Scope) -> bool {
+        match self {
+            Self::FromNamespace(namespace) => client.namespace.as_ref() == Some(namespace),
+            Self::Mesh | Self::ToNamespace(_) => true,
+        }
+    }
+
+    fn includes_service(&self, mesh: &MeshWorld, service: &str) -> bool {
+        let Self::ToNamespace(namespace) = self else { return true };
+        Destination::namespace_of(service) == Some(namespace)
+            || mesh.runs_in(service, namespace, None)
+    }
+}
 
 /// The previous callers of a service, or `None` if it did not exist.
 type Replaced = Option<Arc<Callers>>;
@@ -53,6 +94,7 @@ enum ServiceChange<'a> {
 pub(crate) struct Scope {
     /// The identity whose permissions decide where no list does.
     caller: Caller,
+    namespace: Option<Arc<str>>,
     /// `reachableServices`
     services: Option<BTreeSet<String>>,
     /// `reachableBackends`
@@ -79,7 +121,12 @@ pub(super) fn any_caller() -> Arc<BTreeSet<String>> {
 
 /// Returns the callers that another zone has published, or any caller if there are too many.
 pub(super) fn bounded_callers(callers: BTreeSet<String>) -> Arc<BTreeSet<String>> {
-    if callers.len() > MAX_PUBLISHED_CALLERS { any_caller() } else { Arc::new(callers) }
+    let bytes: usize = callers.iter().map(String::len).sum();
+    if callers.len() > MAX_PUBLISHED_CALLERS || bytes > MAX_PUBLISHED_CALLER_BYTES {
+        any_caller()
+    } else {
+        Arc::new(callers)
+    }
 }
 
 impl Scope {
@@ -95,11 +142,17 @@ impl Scope {
         let backends = settings.reachable_backends.as_ref().map(|backends| {
             backends.refs.iter().filter_map(|backend| backend.to_service_ref(proxy)).collect()
         });
-        Some(Self { caller: caller(), services, backends })
+        let namespace = proxy.labels.get(NAMESPACE_LABEL).map(|name| name.as_str().into());
+        Some(Self { caller: caller(), namespace, services, backends })
     }
 }
 
 impl Callers {
+    fn everyone() -> Self {
+        let any = BTreeSet::from([ANY_SERVICE.to_owned()]);
+        Self { remote: any.clone(), published: any, ..Self::default() }
+    }
+
     fn includes(&self, mesh: &str, caller: &Caller) -> bool {
         let is_in = |names: &BTreeSet<String>| {
             let mut services = caller.iter().filter(|(key, _)| key == SERVICE_TAG);
@@ -144,11 +197,15 @@ impl MeshWorld {
         };
         let allows_backend = |backend: &BackendName| match backend {
             BackendName::Tag(to) => allows(to),
+            // Resolving labels takes a search of all services.
+            BackendName::Resource(to) if to.required_name().is_none() => true,
             BackendName::Resource(to) => self.catalog.resolve(to).is_some_and(|to| allows(&to.id)),
         };
         self.callers.contains_key(service)
             && self.listed(scope, service).unwrap_or_else(|| {
-                !self.is_strict() || allows(service) || self.backends(service).any(allows_backend)
+                !self.is_strict()
+                    || allows(service)
+                    || self.may_redirect(scope, service, allows_backend)
             })
     }
 
@@ -167,11 +224,41 @@ impl MeshWorld {
         }
     }
 
-    /// Returns the other services to which a route may send a service's traffic.
-    fn backends<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a BackendName> {
-        let names = (!self.route_backends.is_empty()).then(|| Destination::names(service));
-        let names = names.into_iter().flatten().chain([ANY_SERVICE.into()]);
-        names.filter_map(|name| self.route_backends.get(&*name)).flat_map(|all| all.keys())
+    /// Returns whether a route may send a client's calls of `service` to a backend that `is_wanted`.
+    fn may_redirect(
+        &self,
+        client: &Scope,
+        service: &str,
+        is_wanted: impl Fn(&BackendName) -> bool,
+    ) -> bool {
+        if self.route_backends.is_empty() {
+            return false;
+        }
+
+        let has_wanted = |backends: &OrdMap<BackendName, usize>| {
+            backends.len() > MAX_CHECKED_BACKENDS || backends.keys().any(&is_wanted)
+        };
+        for name in Destination::names(service).chain([ANY_SERVICE.into()]) {
+            let name = Arc::<str>::from(name);
+            let own = client.namespace.clone().map(RouteReach::FromNamespace);
+            for reach in own.into_iter().chain([RouteReach::Mesh]) {
+                if self.route_backends.get(&(name.clone(), reach)).is_some_and(has_wanted) {
+                    return true;
+                }
+            }
+
+            let first = (name.clone(), RouteReach::ToNamespace("".into()));
+            let producers =
+                self.route_backends.range(first..).take_while(|((called, _), _)| *called == name);
+            for (index, ((_, reach), backends)) in producers.enumerate() {
+                if index == MAX_CHECKED_BACKENDS
+                    || reach.includes_service(self, service) && has_wanted(backends)
+                {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
     pub(super) fn access(&self, service: &str, selection: &Selection) -> Access {
@@ -233,6 +320,14 @@ impl MeshWorld {
         service.unwrap_or(ANY_SERVICE).to_owned()
     }
 
+    /// Estimates the work of selecting the inbound policies of all members.
+    fn comparisons(&self, members: &Members) -> usize {
+        let dataplanes = members.instances.keys().filter_map(|(key, _)| self.dataplanes.get(key));
+        let local: usize = dataplanes.map(|dataplane| dataplane.networking.inbound.len()).sum();
+        let remote: usize = members.remotes.values().map(|remote| remote.sets.len()).sum();
+        (local + remote) * self.policies.inbound_count()
+    }
+
     fn compute_callers(&self, zone: &str, service: &str) -> Callers {
         let mut callers = Callers::default();
         if !self.is_strict() {
@@ -240,7 +335,12 @@ impl MeshWorld {
         }
         let (none, mut selections) = (Members::default(), Vec::<Selection>::new());
         let members = self.members.get(service).unwrap_or(&none);
-        let mut seen = Vec::new();
+        if self.comparisons(members) > MAX_SCOPING_COMPARISONS {
+            return Callers::everyone();
+        }
+
+        let mut seen = HashSet::new();
+        let mut published = HashSet::new();
         for ((key, index), instance) in &members.instances {
             let Some(dataplane) = self.dataplanes.get(key) else { continue };
             let proxy = self.proxy(zone, key, dataplane);
@@ -249,23 +349,32 @@ impl MeshWorld {
                 continue;
             }
             // No zone has an empty name, so this omits the policies of all zones.
-            if found.0 != self.select_by_tags("", &instance.tags) {
+            if found.0 != self.select_by_tags("", &instance.tags)
+                && published.insert(found.0.clone())
+            {
                 let access = self.scoping_access(service, &found.0);
                 let allowed = access.allowed().into_iter();
                 callers.published.extend(allowed.map(|set| self.calling_service(set.include)));
             }
             selections.push(found.0.clone());
-            seen.push(found);
+            seen.insert(found);
         }
+        let mut remote_sets = BTreeSet::new();
         for remote in members.remotes.values() {
-            selections.extend(remote.sets.iter().map(|(tags, _)| self.select_by_tags("", tags)));
-            callers.remote.extend(remote.callers.iter().cloned());
+            remote_sets.extend(remote.sets.iter().map(|(tags, _)| tags));
+            if callers.remote.len() > 2 * MAX_PUBLISHED_CALLERS {
+                callers.remote.insert(ANY_SERVICE.to_owned());
+            } else {
+                callers.remote.extend(remote.callers.iter().cloned());
+            }
         }
+        selections.extend(remote_sets.into_iter().map(|tags| self.select_by_tags("", tags)));
         let externals = self.facts(service).map_or(&[][..], |facts| &facts.externals);
         if members.is_empty() && externals.is_empty() {
             selections.push(self.select_by_tags(zone, &self.expected_tags(service)));
         }
-        selections.dedup();
+        let mut distinct = HashSet::new();
+        selections.retain(|selection| distinct.insert(selection.clone()));
         let of_instances =
             selections.iter().map(|selection| self.scoping_access(service, selection));
         let of_externals = externals.iter().map(|external| {
@@ -275,8 +384,14 @@ impl MeshWorld {
                 Access::allow_all()
             }
         });
+        let mut matchers = 0;
         for access in of_instances.chain(of_externals) {
             if !callers.access.contains(&access) {
+                matchers += access.matchers();
+                if matchers > MAX_SCOPING_MATCHERS {
+                    return Callers::everyone();
+                }
+
                 let allowed = access.allowed().into_iter();
                 callers.candidates.extend(allowed.map(|set| self.calling_service(set.include)));
                 callers.access.push(access);
@@ -387,14 +502,16 @@ impl World {
         let Some(mesh) = self.mesh(name) else { return };
         let after = mesh.callers.get(service).map(Arc::as_ref);
         let is_new_or_gone = before.is_some() != after.is_some();
-        let is_routed = mesh.backends(service).next().is_some();
+        let is_routed = |scope: &Scope| mesh.may_redirect(scope, service, |_| true);
         let is_changed = |scope: &Scope| {
             let allows =
                 |all: Option<&Callers>| all.is_some_and(|all| all.includes(name, &scope.caller));
             // Even if a list decides on this service, it may be the backend of another.
             scope.services.is_none() && allows(before) != allows(after)
                 || is_new_or_gone
-                    && mesh.listed(scope, service).unwrap_or_else(|| is_routed || !mesh.is_strict())
+                    && mesh
+                        .listed(scope, service)
+                        .unwrap_or_else(|| is_routed(scope) || !mesh.is_strict())
         };
         let changed = mesh.scopes.iter().filter(|(_, scope)| is_changed(scope));
         affected.proxies.extend(changed.map(|(key, _)| key.clone()));

@@ -20,6 +20,8 @@ use super::subset::{Preference, Subset};
 
 /// Maximum number of own ports on which a service can be called by name. Each is a listener.
 pub(super) const MAX_PORTS: usize = 8;
+/// The same for a port of a Kubernetes Service. It has two target ports while a rollout changes that.
+const MAX_TARGET_PORTS: usize = 2;
 
 /// Settings common to all services of a mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -265,8 +267,10 @@ impl Service {
         let ports = members.ports.keys().chain(remote);
         let mut seen = BTreeSet::new();
         let ports = ports.copied().filter(|port| *port != 0 && seen.insert(*port));
+        let is_kubernetes = Destination::namespace_of(name).is_some();
+        let max_ports = if is_kubernetes { MAX_TARGET_PORTS } else { MAX_PORTS };
         let mut service = Self {
-            ports: ports.take(MAX_PORTS).collect(),
+            ports: ports.take(max_ports).collect(),
             name: name.clone(),
             settings: settings.clone(),
             members,

@@ -181,6 +181,9 @@ fn labels(service: &Service, subset: &Tags) -> BTreeMap<(IpAddr, u16), Vec<Strin
     labels
 }
 
+/// Maximum number of duplicate addresses that are reported for one subset.
+const MAX_PROBLEMS: usize = 8;
+
 /// Local instances by address and port.
 type Instances = BTreeMap<(IpAddr, u16), Arc<Instance>>;
 
@@ -199,6 +202,7 @@ pub(super) fn instances(
         let addr = (instance.address, instance.port);
         match by_address.get(&addr).filter(|other| !other.silent).map(|other| &other.dataplane) {
             Some(_) if instance.silent => {}
+            Some(other) if *other != instance.dataplane && problems.len() >= MAX_PROBLEMS => {}
             Some(other) if *other != instance.dataplane => problems.push(Problem::new(
                 &instance.dataplane,
                 format!(

@@ -178,9 +178,7 @@ impl World {
                 }
                 for (index, inbound) in dataplane.networking.inbound.iter().enumerate() {
                     let (service, id) = (Arc::<str>::from(inbound.service()), (key.clone(), index));
-                    let instance =
-                        world.members.get(&service).and_then(|all| all.instances.get(&id));
-                    let ports = instance.map(|instance| world.ports_of(&id, instance));
+                    let ports = world.ports_by_instance.remove(&id);
                     for service in ports.into_iter().flatten().chain([service]) {
                         world.update_members(&service, |members| members.remove(&id));
                         stale.services.insert((mesh.clone(), service));
@@ -245,12 +243,16 @@ impl World {
             let service_port = inbound.application_port();
             let instance = Instance { dataplane, address, port, service_port, tags, ready, silent };
             let (world, id) = (self.meshes.entry(mesh.clone()).or_default(), (key.clone(), index));
-            for service in
-                world.ports_of(&id, &instance).into_iter().chain([inbound.service().into()])
-            {
-                world.update_members(&service, |all| all.insert(id.clone(), instance.clone()));
-                stale.services.insert((mesh.clone(), service));
+            for port in world.ports_of(&id, &instance) {
+                if let Err(error) = world.join_port(&port, &id, &instance) {
+                    problems.push(Problem::skipped(key, error.to_string()));
+                }
+                stale.services.insert((mesh.clone(), port));
             }
+
+            let service = Arc::from(inbound.service());
+            world.update_members(&service, |all| all.insert(id, instance));
+            stale.services.insert((mesh.clone(), service));
         }
         self.set_problems(key, problems);
     }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use higuma_model::{Key, Kind, Loopback};
-use higuma_xds::{Impact, Proxy, ProxyConfig, ResourceType, World};
+use higuma_model::{Account, Key, Kind, Loopback, Owner, QuotaScope, Quotas};
+use higuma_xds::{Footprint, Impact, Proxy, ProxyConfig, ResourceType, World};
 use serde_json::{Value, json};
 
 use crate::cases;
@@ -189,4 +189,75 @@ fn large_policy_cannot_be_multiplied_by_destinations() {
     let configured = configure(documents);
     assert!(cluster_bytes(&configured) < 40 << 20);
     assert_eq!(skipped(&configured), ["large"]);
+}
+
+#[test]
+fn route_of_a_namespace_adds_no_services_to_other_proxies() {
+    let mut private = pod(1);
+    private["networking"]["inbound"][0]["tags"] = json!({"kuma.io/service": "db_bank_svc_80"});
+    let address = json!({
+        "type": "ClusterService", "name": "db.bank", "addresses": ["10.96.0.1"],
+        "ports": [{"port": 80, "service": "db_bank_svc_80"}],
+    });
+    let mtls = json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]});
+    let mesh = json!({"type": "Mesh", "name": "default", "mtls": mtls});
+
+    let open = json!({"kind": "MeshService", "name": SERVICE});
+    let allow = json!({"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}});
+    let permission =
+        policy("MeshTrafficPermission", "open", json!({"targetRef": open, "from": [allow]}));
+    let by_labels = json!({"kind": "MeshService", "labels": {"a": "b"}});
+    let to = json!({"targetRef": by_labels, "rules": [{"default": {"backendRefs": [open]}}]});
+    let route = policy("MeshTCPRoute", "route", json!({"to": [to]}));
+
+    for (namespace, expected) in [("evil", false), ("shop", true)] {
+        let route = in_namespace(namespace, route.clone());
+        let config =
+            configure([&mesh, &private, &address, &permission, &route].map(Value::clone)).config;
+        assert_eq!(config.listeners.contains_key("outbound:10.96.0.1:80"), expected, "{namespace}");
+    }
+}
+
+#[test]
+fn owner_pays_once_for_a_shared_resource_until_it_is_dropped() {
+    let quotas = Quotas::new(u64::MAX, vec!["namespace.configuration=60KiB".parse().unwrap()]);
+    let world =
+        World::new(cases::ZONE, Loopback::Denied, &cases::snapshot(&[])).with_quotas(quotas.into());
+    let footprint = |namespace: &str| {
+        let account =
+            Account { owner: Owner::Global, scope: QuotaScope::Namespace, name: namespace.into() };
+        Footprint::new(&world, &[account])
+    };
+    let large = || {
+        configure([producer_route((0..20).map(|number| rule("Exact", &format!("/{number:0700}"))))])
+            .config
+    };
+    let shared = large();
+    let other = large();
+
+    let mut first = footprint("shop");
+    let mut second = footprint("shop");
+    first.charge_config(&shared, None).unwrap();
+    second.charge_config(&shared, None).unwrap();
+    second.charge_config(&other, None).unwrap_err();
+    footprint("bank").charge_config(&other, None).unwrap();
+
+    drop(first);
+    second.charge_config(&other, None).unwrap();
+}
+
+#[test]
+fn instance_cannot_be_multiplied_by_ports() {
+    let problems = |count: u16| {
+        let ports =
+            Value::from_iter((1..=count).map(|port| json!({"port": port, "targetPort": 80})));
+        let spec =
+            json!({"selector": {"dataplaneTags": {"kuma.io/service": "web"}}, "ports": ports});
+        let manifests = format!("{MESH}---\n{}", policy("MeshService", "wide", spec));
+        let mut resources = cases::resources(&manifests);
+        resources.last_mut().unwrap().owner = Owner::zone(cases::ZONE);
+        World::new(cases::ZONE, Loopback::Denied, &cases::snapshot(&resources)).problems().count()
+    };
+    assert_eq!(problems(16), 0);
+    assert_eq!(problems(128), 1);
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use higuma_model::spec::{Dataplane, SERVICE_TAG};
-use higuma_model::{Document, Kind};
+use higuma_model::{Account, Document, Kind, Owner, QuotaScope};
 use higuma_rest::ApiError;
 use higuma_rest::expiry::{CredentialKind, Expiry};
 use higuma_serve::axum::http::StatusCode;
@@ -188,6 +188,17 @@ impl Caller {
             Some(permit) => Ok(Self { client, credential, unauthenticated: Some((error, permit)) }),
             None => Err(Denial::Unauthenticated(error)),
         }
+    }
+
+    /// Returns the namespace or service that the client's credential belongs to, if it has one.
+    pub(crate) fn account(&self, owner: Owner) -> Option<Account> {
+        if self.credential.is_some() {
+            let name = self.client.replacen("/service/", "/", 1).into();
+            return Some(Account { owner, scope: QuotaScope::Service, name });
+        }
+
+        let name = self.client.strip_prefix("namespace/")?.into();
+        Some(Account { owner, scope: QuotaScope::Namespace, name })
     }
 
     pub(super) fn denial(&self) -> Option<Denial> {

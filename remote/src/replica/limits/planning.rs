@@ -3,8 +3,8 @@
 //! An owner's policies decide how long the plans of its proxies take. Plans therefore never occupy the
 //! runtime's workers, and each owner has a limited number of threads, which the kernel schedules fairly.
 
-use higuma_serve::Turns;
-use tokio::runtime::{Handle, RuntimeFlavor};
+use higuma_serve::{Turns, run_blocking};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 /// How many owners can use all their threads at once.
@@ -26,12 +26,7 @@ impl Planners {
     pub(crate) async fn run<T>(&self, owner: &str, plan: impl FnOnce() -> T) -> T {
         let _turn = self.by_owner.acquire(owner).await;
         let _thread = self.total.acquire().await;
-
-        // The simulation has a single thread.
-        if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
-            return plan();
-        }
-        tokio::task::block_in_place(plan)
+        run_blocking(plan)
     }
 }
 

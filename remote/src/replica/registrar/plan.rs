@@ -231,10 +231,9 @@ fn without_growth(document: Document, stored: &Resource) -> Vec<Document> {
     let mut with_stored_tags = Vec::new();
     for inbound in wanted {
         let service = inbound["tags"][SERVICE_TAG].as_str();
-        let known = stored.networking.inbound.iter().find(|known| {
-            inbound["port"] == known.port
-                && known.tags.get(SERVICE_TAG).map(String::as_str) == service
-        });
+        let known =
+            stored.networking.inbound.iter().filter(|known| Some(known.service()) == service);
+        let known = known.min_by_key(|known| inbound["port"] != known.port);
         let Some(known) = known else { continue };
 
         let mut inbound = inbound.clone();

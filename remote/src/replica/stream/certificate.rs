@@ -14,7 +14,9 @@ impl ProxyStream {
     pub(super) async fn renew(&mut self) -> Result<(), Status> {
         let due =
             self.credentials.iter().any(|(_, credential)| credential.is_due(self.conditions()));
-        if due || self.withheld || self.skew != self.current_skew() {
+        // Other proxies may have made room.
+        let is_reduced = self.proxy.reduction.is_some();
+        if due || is_reduced || self.withheld || self.skew != self.current_skew() {
             self.in_turn(Self::generate).await;
         }
         // The proxy's clock may have been set since it was read. A new stream brings a new reading.

@@ -89,7 +89,7 @@ async fn role_is_limited_by_capabilities_and_quotas() -> Result<()> {
     ] {
         apply_as_ann(&manifest).fails(1, &format!("needs the capability {capability}")).await?;
     }
-    apply_as_ann(&partner("192.0.2.1:80", "http")).ok().await?;
+    apply(&lab, &partner("192.0.2.1:80", "http"), &format!("{WAIT} --token-file ann")).ok().await?;
 
     let secret = "{type: Secret, name: password, data: YQ==}";
     lab.apply(secret).await?;
@@ -230,6 +230,19 @@ async fn broken_mesh_holds_up_no_other() -> Result<()> {
 
     apply(&lab, &unusable_service()?, WAIT).fails(5, "the egress rejects it").await?;
 
+    // A role sees the progress of its own meshes only.
+    lab.write("roles.yaml", ROLES)?;
+    lab.configure("global", Settings::new().flag("--roles", "roles.yaml"))?;
+    lab.restart("global").await?;
+    wait_finding(&lab, "the egress rejects it").await?;
+    let token = lab.cli("generate user-token --valid-for 1h --name ann").ok().await?;
+    let bearer = format!("Bearer {}", token.stdout.trim());
+    let request =
+        hyper::Request::get("/_progress").header("authorization", bearer).body(String::new())?;
+    let progress = lab.rest("global-1")?.http().await?.send(request).await?.json()?;
+    assert_eq!(progress["zones"]["east"]["skipped"], json!([]));
+    assert_omits(&progress.to_string(), "other");
+
     // A proxy that confirms nothing delays only the waits for its own mesh.
     lab.pause("stuck-dp")?;
     let permission = json!({"type": "MeshTrafficPermission", "mesh": "other", "name": "all", "spec": {
@@ -323,5 +336,35 @@ async fn slow_health_check_does_not_freeze_the_egress() -> Result<()> {
     // A mesh can still do this to its own sidecars, which is reported.
     apply(&lab, &check("MeshService", "api"), "--yes").ok().await?;
     wait_finding(&lab, "has not confirmed its latest configuration").await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn configuration_is_limited_per_owner() -> Result<()> {
+    let quota = Settings::new().flag("--quota", "service/default/web.configuration=48KiB");
+    let lab = Lab::loopback(one_zone().configure("remote", quota)).await?;
+    let remedy = "--quota service/default/web.configuration=LIMIT";
+
+    // An expensive policy is skipped, and the proxy still receives denials.
+    let rule = |number| json!({"matches": [{"path": {"type": "Exact", "value": format!("/{number:0200}")}}], "default": {}});
+    let to = json!({"targetRef": {"kind": "MeshService", "name": "api"}, "rules": Value::from_iter((0..200).map(rule))});
+    let route = json!({"type": "MeshHTTPRoute", "name": "large", "spec": {"to": [to]}});
+    apply(&lab, &route.to_string(), WAIT).fails(5, remedy).await?;
+    lab.apply(DENY_ALL).await?;
+    wait_status(&lab, "api", 403).await?;
+    lab.cli("delete meshhttproute large --yes").ok().await?;
+
+    // A permission cannot be skipped, so `web` keeps its configuration. Other owners are not affected.
+    let allow = |name: String| json!({"targetRef": {"kind": "MeshService", "name": name}, "default": {"action": "Allow"}});
+    let clients = (0..500).map(|number| format!("s{number:0200}")).chain(["web".to_owned()]);
+    let spec = json!({"from": Value::from_iter(clients.map(allow))});
+    let permission = json!({"type": "MeshTrafficPermission", "name": "deny-all", "spec": spec});
+    apply(&lab, &permission.to_string(), "--yes").ok().await?;
+    wait_status(&lab, "api", 200).await?;
+    wait_finding(&lab, "its new configuration is rejected").await?;
+    let output = apply(&lab, &permission.to_string(), "--yes --wait --timeout 1s").run().await?;
+    output.assert_stderr("not confirmed everywhere");
+
+    apply(&lab, DENY_ALL, WAIT).ok().await?;
     lab.finish()
 }

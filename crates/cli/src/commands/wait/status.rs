@@ -15,12 +15,13 @@ const OTHER_MESHES: &str = "did not wait for the proxies of other meshes, which 
 
 /// The response to `GET /_progress`.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub(super) struct Progress {
     pub(super) version: u64,
     zones: BTreeMap<String, Zone>,
     /// `None` if the server runs an older release that omits zones without a report.
     unreported: Option<BTreeMap<String, Unreported>>,
+    served_meshes: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Progress {
@@ -94,7 +95,7 @@ pub(super) struct ZoneStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum State {
-    /// Disabled or never connected, and not waited for.
+    /// Disabled, never connected or closed to the change, and not waited for.
     Excluded,
     Confirmed,
     /// All responding receivers have the change, but at least one is not responding.
@@ -182,6 +183,16 @@ impl Tracker {
             skipped: Vec::new(),
             is_local: false,
         }));
+
+        for status in statuses.iter_mut().filter(|status| !status.is_settled()) {
+            if let Scope::Meshes(changed) = &self.scope
+                && let Some(served) = progress.served_meshes.get(&status.zone)
+                && served.is_disjoint(changed)
+            {
+                status.state = State::Excluded;
+                status.reasons = vec!["it may not serve the changed meshes".to_owned()];
+            }
+        }
         statuses.sort_by(|a, b| a.zone.cmp(&b.zone));
         statuses
     }

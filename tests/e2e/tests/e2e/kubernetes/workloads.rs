@@ -60,7 +60,28 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     check_discovery(cluster).await?;
     check_injection(cluster).await?;
     check_identity(cluster).await?;
+    check_quota(cluster).await?;
     check_egress(cluster).await
+}
+
+/// Selects running pods with more Service ports than their namespace may have.
+async fn check_quota(cluster: &Cluster) -> Result<()> {
+    let ports = (1000..1101).map(|port| json!({"name": format!("p{port}"), "port": port}));
+    let mut wide = service("api");
+    wide["metadata"]["name"] = "wide".into();
+    wide["spec"]["ports"] = ports.collect();
+    cluster.sh("kubectl -n shop apply -f -").stdin(&wide.to_string()).ok().await?;
+
+    let failed_check = format!("! {HIGUMA} check");
+    cluster.wait_for(&failed_check, "--quota namespace/shop.services=LIMIT").await?;
+    cluster.run(&call("web", "api")).await?;
+
+    // The pods can still reconnect.
+    cluster.run("kubectl -n kuma-system delete pod higuma-control-plane-0").await?;
+    cluster.wait_for(&failed_check, "--quota namespace/shop.services=LIMIT").await?;
+
+    cluster.run("kubectl -n shop delete service wide").await?;
+    cluster.wait_for(&format!("{HIGUMA} check"), "quorum").await.map(drop)
 }
 
 /// Calls a server on the VM through the chart's egress, with the ID of a service account.
