@@ -171,7 +171,7 @@ impl Policy {
     }
 
     /// Returns the size of its spec in JSON.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.spec.len()
     }
 

@@ -9,8 +9,8 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use higuma_model::spec::CaParams;
 use higuma_model::{Loopback, Quotas, Role, Timestamp};
-use higuma_serve::Budget;
 use higuma_serve::pki::PkiError;
+use higuma_serve::{Budget, Turns};
 use higuma_store::{SharedProbe, Store};
 use http::HeaderValue;
 use tokio::sync::Semaphore;
@@ -23,6 +23,7 @@ use crate::local_admin::LocalCredential;
 use crate::mutant::Mutant;
 use crate::progress::Progress;
 use crate::quota::Writers;
+use crate::readers::Readers;
 use crate::response::VERSION_HEADER;
 use crate::roles::Roles;
 use crate::{backup, expiry, guard, routes, tokens, watch};
@@ -94,6 +95,11 @@ pub struct Slots {
     /// Bytes of requests in progress.
     pub(crate) requests: Budget,
     pub(crate) writers: Writers,
+    pub(crate) readers: Readers,
+    /// One thread for each user with a role.
+    pub(crate) user_threads: Turns,
+    /// The threads for the warnings of administrators, which must not wait for other evaluations.
+    pub(crate) analyses: Arc<Semaphore>,
 }
 
 impl Default for Slots {
@@ -106,6 +112,9 @@ impl Default for Slots {
             watches: Budget::new(watch::MAX_WATCHES),
             requests: Budget::new(guard::REQUEST_BUDGET),
             writers: Writers::default(),
+            readers: Readers::default(),
+            user_threads: Turns::new(1),
+            analyses: Arc::new(Semaphore::new(index::MAX_EVALUATIONS)),
         }
     }
 }

@@ -14,6 +14,7 @@ use http::request::Parts;
 use crate::api::{Api, Shared, now};
 use crate::caller::Caller;
 use crate::error::{Action, ApiError};
+use crate::index::LIMITED_USER;
 use crate::permission::{RequiredPermission, Rule};
 use crate::response::ApiResponse;
 use crate::{body, cluster, local_admin, routes, tokens};
@@ -43,7 +44,18 @@ async fn serve(api: &Api, request: Request, next: Next) -> Result<Response, ApiE
     }
 
     parts.extensions.insert(caller.clone());
-    let response = next.run(Request::from_parts(parts, body)).await;
+    let is_read = parts.method.is_safe();
+    let handler = next.run(Request::from_parts(parts, body));
+    let response = if caller.is_admin() || caller.is_anonymous() {
+        handler.await
+    } else if is_read {
+        api.slots
+            .readers
+            .run(&caller.name, LIMITED_USER.scope(caller.name.clone(), handler))
+            .await?
+    } else {
+        LIMITED_USER.scope(caller.name.clone(), handler).await
+    };
 
     if check == RevocationCheck::AfterHandler {
         caller.require_valid_token(&api.store.snapshot())?;

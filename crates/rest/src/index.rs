@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use higuma_model::{Owner, Resource, Snapshot};
 use higuma_xds::ZoneIndex;
 use http::StatusCode;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
 
 use crate::api::Api;
 use crate::error::ApiError;
 
-/// Maximum number of concurrent evaluations. Each may scan a whole mesh on a thread of its own.
+/// Maximum number of concurrent evaluations for administrators. Each may scan a whole mesh on a thread of its own.
 pub(crate) const MAX_EVALUATIONS: usize = 2;
 /// The number of zones whose index is kept. Each has its own copy of the parsed policies.
 const MAX_INDEXES: usize = 8;
@@ -41,20 +42,41 @@ pub(crate) fn zone_of(resource: &Resource) -> &str {
     if let Owner::Zone(zone) = &resource.owner { zone } else { "" }
 }
 
-/// Runs `task` as one of the [`MAX_EVALUATIONS`].
+tokio::task_local! {
+    /// The name of the current request's user, unless that is an administrator.
+    pub(crate) static LIMITED_USER: Arc<str>;
+}
+
+/// Waits for the thread of the current request's user. Returns `None` for an administrator.
+///
+/// The blocking task must own the result, because it continues if its client disconnects.
+pub(crate) async fn user_thread(api: &Api) -> Option<OwnedSemaphorePermit> {
+    let user = LIMITED_USER.try_with(Arc::clone).ok()?;
+    Some(api.slots.user_threads.acquire(&user).await)
+}
+
+/// Waits for the thread of the current request's user, or else for one of `administrators`.
+pub(crate) async fn thread(api: &Api, administrators: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    match user_thread(api).await {
+        Some(permit) => permit,
+        None => {
+            administrators.clone().acquire_owned().await.expect("invariant: it is never closed")
+        }
+    }
+}
+
+/// Runs `task` on the user's thread, or as one of the [`MAX_EVALUATIONS`].
 pub(crate) async fn evaluate<T: Send + 'static>(
     api: &Api,
     task: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, ApiError> {
-    let failed = |error: &dyn std::error::Error| {
-        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, TITLE, error.to_string())
-    };
-    let slot = api.slots.evaluations.clone().acquire_owned().await.map_err(|e| failed(&e))?;
+    let permit = thread(api, &api.slots.evaluations).await;
     let task = spawn_blocking(move || {
-        let _slot = slot;
+        let _permit = permit;
         task()
     });
-    task.await.map_err(|error| failed(&error))
+    task.await
+        .map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, TITLE, error.to_string()))
 }
 
 /// Like [`evaluate`], with the index of one zone.

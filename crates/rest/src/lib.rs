@@ -35,6 +35,7 @@ mod progress;
 mod query;
 mod quota;
 mod read;
+mod readers;
 mod response;
 mod roles;
 mod routes;

@@ -121,7 +121,7 @@ async fn attempt(
         let expiring = request.ops.iter().flat_map(|op| mesh_warnings(&plan.after, &op.key));
         let mut warnings: Vec<_> = expiring.collect();
         if !api.safe_mode {
-            warnings.extend(plan.collect_warnings(request, snapshot).await);
+            warnings.extend(plan.collect_warnings(api, request, snapshot).await);
         }
 
         let preview = Some(Preview { dry_run: true, also_deleted, advice: warnings });
@@ -299,15 +299,17 @@ impl Plan {
     /// Computes the warnings on a blocking thread, because this scans all proxies of a mesh.
     async fn collect_warnings(
         self,
+        api: &Api,
         request: &TransactionRequest,
         before: Arc<Snapshot>,
     ) -> Vec<String> {
         let is_put = |op: &&RequestOp| matches!(op.change, Change::Put { .. });
         let put: Vec<Key> = request.ops.iter().filter(is_put).map(|op| op.key.clone()).collect();
-        let task = analysis::run(move || {
+        let thread = crate::index::thread(api, &api.slots.analyses);
+        let task = analysis::run(thread, move |abandoned| {
             [
                 change_warnings(&before, &self.after, &put),
-                higuma_xds::disruptions(&before, &self.after),
+                higuma_xds::disruptions(&before, &self.after, || abandoned.is_cancelled()),
             ]
             .concat()
         });

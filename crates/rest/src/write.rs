@@ -209,8 +209,11 @@ pub(crate) async fn provide_cas(api: &Api, admitted: &mut AdmittedChange) -> Res
             }
         };
         let (authority, names) = (api.authority.clone(), (mesh.clone(), backend.clone()));
-        let ca_source =
-            tokio::task::spawn_blocking(move || authority.builtin_ca(&names.0, &names.1, params));
+        let permit = crate::index::user_thread(api).await;
+        let ca_source = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            authority.builtin_ca(&names.0, &names.1, params)
+        });
         let failed = |error: &dyn std::fmt::Display| {
             let detail = format!("failed to generate a CA for mesh {mesh}: {error}");
             ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error", detail)

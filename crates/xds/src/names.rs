@@ -82,8 +82,12 @@ pub(crate) fn listener(is_inbound: bool, (host, port): (IpAddr, u16)) -> String 
 
 /// Returns the label, in endpoint metadata, of the instances that have all of `tags`.
 pub(crate) fn host_label(tags: &Tags) -> String {
+    /// Each endpoint repeats its labels, so longer ones are hashed.
+    const MAX_BYTES: usize = 64;
+
     let pairs: Vec<String> = tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    pairs.join(",")
+    let label = pairs.join(",");
+    if label.len() > MAX_BYTES { crate::config::digest(label.as_bytes()) } else { label }
 }
 
 /// Returns the name of the bootstrap cluster for the zone control plane.

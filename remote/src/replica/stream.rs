@@ -67,6 +67,8 @@ pub(crate) struct ProxyStream {
     session: Session,
     plan: PlanState,
     footprint: Footprint,
+    /// Whether the latest configuration was withheld, so that `plan` is outdated.
+    is_over_quota: bool,
     /// Time of the oldest unacknowledged change.
     unacked_since: Option<Instant>,
     /// The ticks of `credential_timer` that found a change unconfirmed, since the proxy last confirmed one.
@@ -149,6 +151,7 @@ impl ProxyStream {
             inbound,
             session: Session::new(),
             plan: PlanState::default(),
+            is_over_quota: false,
             unacked_since: None,
             unconfirmed_ticks: 0,
             credentials: Vec::new(),
@@ -278,7 +281,7 @@ impl ProxyStream {
         self.unacked_since = self.unacked_since.or(work.since);
         let is_active =
             self.registration == Registration::Registered && self.connection.is_current();
-        if !is_active || self.proxy.reduction.is_some() {
+        if !is_active || self.is_over_quota {
             return self.in_turn(Self::generate).await;
         }
         let view = self.zone.views.borrow().clone();
@@ -294,14 +297,12 @@ impl ProxyStream {
         }
     }
 
-    /// Evaluates policies in a turn of the proxy's owner: the namespace of a pod, or else its mesh.
+    /// Evaluates policies in a turn of the proxy's owner: the namespace or service of its credential.
     async fn in_turn<T>(&mut self, evaluate: impl FnOnce(&mut Self) -> T) -> T {
-        let owner = match self.verified.principal().pod() {
-            Some(pod) => format!("namespace/{}", pod.namespace),
-            None => format!("mesh/{}", self.proxy.key.mesh()),
-        };
+        let owner = self.inbound.caller().client.clone();
+        let key = self.proxy.key.clone();
         let zone = self.zone.clone();
-        zone.limits.planners.run(&owner, || evaluate(self)).await
+        zone.limits.planners.run(key.mesh(), &owner, || evaluate(self)).await
     }
 
     /// Generates the proxy's configuration. A proxy that is leaving or was deleted keeps its last

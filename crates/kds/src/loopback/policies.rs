@@ -125,7 +125,7 @@ fn global_rejects_forged_ingresses() {
     for (encoding, ingress, reason) in [
         (up(), with_labels(ingress("west"), 1, 1_900_000), "exceeds"),
         (up(), with_labels(ingress("west"), 150_000, 0), "exceeds"),
-        (up(), with_labels(ingress("west"), 1_000, 0), "labels: at most"),
+        (up(), with_labels(ingress("west"), 5_000, 0), "labels: at most"),
         (up(), with_long_tag, "tags of at most"),
         // The names that another zone's ingress has at the global, and in its own zone.
         (Direction::ToGlobal("east".into()), ingress("east"), "is not a name of zone west"),

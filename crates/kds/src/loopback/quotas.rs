@@ -64,7 +64,7 @@ fn zone_over_its_quota_loses_only_the_excess() {
 
 #[test]
 fn staged_changes_count_toward_the_quota() {
-    const QUOTA: &str = "zone.storage=914";
+    const QUOTA: &str = "zone.storage=3KiB";
     let proxy = |name| dataplane(name).inbound(80).resource(Owner::zone("north"), 1);
     let mut state = global_with(Vec::new());
     assert_eq!(receive(&state, QUOTA, &[proxy("b")]).rejected, []);

@@ -131,6 +131,13 @@ impl Admission<'_> {
         }
 
         if self.principal != Principal::Administrator {
+            if kind == Kind::Dataplane && crate::quota::is_copy(resource) {
+                return Err(Rejection::invalid(
+                    "name",
+                    "is reserved for the global control plane's copy of a proxy",
+                ));
+            }
+
             let stored = self.snapshot.get(&resource.key).map(AsRef::as_ref);
             let mut ledger = self.snapshot.ledger().clone();
             ledger.charge(self.quotas, self.principal, stored, resource)?;

@@ -7,7 +7,7 @@ use higuma_policy::services::Source;
 use sha2::{Digest as _, Sha256};
 
 use super::secret::{is_internal_secret, secret_bytes};
-use super::{Admission, Rejection};
+use super::{Admission, Principal, Rejection};
 use crate::resource::{Audience, Labels, labels};
 use crate::spec::{CaParams, Mesh, Mtls};
 use crate::transaction::{Check, Draft};
@@ -223,6 +223,8 @@ impl Admission<'_> {
             };
             self.discard_ca(&ca, requirements).ok_or(mismatch)?;
         }
+        self.check_ca_count(&ca)?;
+
         // Concurrent admissions must not create two CAs.
         requirements.checks.extend(keys.iter().map(|key| self.unchanged_check(key)));
         let mut read = |source: &Source, field: &str| match source {
@@ -244,6 +246,21 @@ impl Admission<'_> {
         let DesiredCa { mesh, backend, field, .. } = ca;
         requirements.requests.push(CaRequest { mesh: mesh.to_owned(), backend, field, source });
         Ok(())
+    }
+
+    /// A mesh keeps the CAs that it no longer lists, with their zone CAs and revocation lists.
+    fn check_ca_count(&self, ca: &DesiredCa<'_>) -> Result<(), Rejection> {
+        const MAX_CAS: usize = 16;
+
+        let prefix = ca_private_key_key(ca.mesh, "");
+        let secrets = self.snapshot.in_mesh(Kind::Secret, ca.mesh);
+        let stored = secrets.filter(|secret| secret.key.name().starts_with(prefix.name()));
+        if self.principal == Principal::Administrator || stored.count() < MAX_CAS {
+            return Ok(());
+        }
+        let reason =
+            format!("the mesh has had {MAX_CAS} CAs, so only an administrator can add another");
+        Err(Rejection::invalid(&ca.field, reason))
     }
 
     /// Makes room for a new CA, if the stored one is that of a deleted MeshIdentity and no proxy can

@@ -95,7 +95,7 @@ pub(super) fn charges(resource: &Resource) -> Vec<Charge> {
 }
 
 /// Returns whether a resource has the name that the global gives to its copy.
-fn is_copy(resource: &Resource) -> bool {
+pub(crate) fn is_copy(resource: &Resource) -> bool {
     let Owner::Zone(zone) = &resource.owner else { return false };
     let key = &resource.key;
     zone_copy_key(&Key::new(key.kind(), key.mesh(), resource.display_name()), zone) == *key

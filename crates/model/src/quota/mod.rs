@@ -17,7 +17,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use crate::Owner;
-pub(crate) use charge::tenant_namespace;
+pub(crate) use charge::{is_copy, tenant_namespace};
 pub use ledger::{Ledger, QuotaExceeded, Usage};
 
 /// The default limit on the total size of resources. They are held in memory, where they take about

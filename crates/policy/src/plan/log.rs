@@ -110,7 +110,8 @@ impl LogSink {
         found
     }
 
-    fn for_each_text(&mut self, visit: &mut impl FnMut(&mut String)) {
+    /// Visits each format string.
+    pub fn for_each_text(&mut self, visit: &mut impl FnMut(&mut String)) {
         match self {
             Self::File(_, format) | Self::Tcp(_, format) => format.value.for_each_text(visit),
             Self::OpenTelemetry { body, attributes, .. } => {

@@ -11,6 +11,9 @@ use http::{HeaderName, Method, StatusCode, Uri};
 use crate::error::{Action, ApiError};
 use crate::index::zone_of;
 
+/// Each is compared with every condition of the routes.
+const MAX_HEADERS: usize = 32;
+
 /// Maximum number of a service's instances from which a call is followed.
 const MAX_SOURCES: usize = 8;
 /// Maximum length of the query, all of which is sent to the zones.
@@ -44,6 +47,9 @@ impl Request {
         let (mut fields, mut headers) = (BTreeMap::new(), Vec::new());
         for (key, value) in pairs.map_err(|error| invalid("", &error.body_text()))?.0 {
             match (&*key, value.split_once([':', '='])) {
+                ("header", _) if headers.len() == MAX_HEADERS => {
+                    return Err(invalid(&key, &format!("can be given {MAX_HEADERS} times")));
+                }
                 ("header", Some((name, value))) if name.trim().parse::<HeaderName>().is_ok() => {
                     headers.push((name.trim().to_ascii_lowercase(), value.trim().to_owned()));
                 }

@@ -23,6 +23,8 @@ use settings::Settings;
 const MAX_LISTED: usize = 500;
 /// Listeners compared per plan, which takes about a second.
 const MAX_LISTENERS: usize = 200_000;
+/// The matchers of permissions that take as long as one listener.
+const MATCHERS_PER_LISTENER: usize = 4;
 
 /// One zone before and after a change.
 pub struct ZoneChange<'a> {
@@ -63,7 +65,9 @@ pub fn impact(mesh: &str, zones: &[ZoneChange<'_>], plan: &mut Plan) {
                 ..Proxy::new(keys[0].clone(), zone.worlds[0].zone().into())
             };
             let plans = zone.worlds.map(|world| plan::plan_without_vips(world, &proxy));
-            compared += plans[1].listeners.len();
+            let permissions = plans.iter().flat_map(|plan| &plan.listeners).flat_map(|it| &it.mtls);
+            let matchers: usize = permissions.map(|mtls| mtls.access.matchers()).sum();
+            compared += plans[1].listeners.len() + matchers / MATCHERS_PER_LISTENER;
             if is_same(&plans[0], &plans[1]) {
                 continue;
             }

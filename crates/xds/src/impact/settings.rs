@@ -14,6 +14,10 @@ use crate::rules::{applied, fields, policy_ref};
 use crate::world::MeshWorld;
 use crate::{Proxy, names};
 
+/// The JSON of the changed values of one mesh, with an allowance for each change.
+const MAX_COMPARED_BYTES: usize = 16 << 20;
+const CHANGE_BYTES: usize = 64;
+
 /// The part of a proxy that a [`Selection`] was made for.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Part {
@@ -56,7 +60,14 @@ impl<'a> Settings<'a> {
 
     pub(super) fn finish(self, mesh: &str, plan: &mut Plan) {
         let mut changes = BTreeMap::new();
+        let mut remaining_bytes = MAX_COMPARED_BYTES;
         for ((part, selections), (proxies, meshes)) in self.0 {
+            if remaining_bytes == 0 {
+                plan.unchecked
+                    .push(format!("mesh {mesh} has too many settings to compare them all"));
+                break;
+            }
+
             let [old, new] = [0, 1].map(|side| evaluate(&part, &selections[side], meshes[side]));
             for place in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
                 let [before, after] =
@@ -83,6 +94,8 @@ impl<'a> Settings<'a> {
                     after.to_string(),
                     policy.clone(),
                 );
+                let bytes = CHANGE_BYTES + key.2.len() + key.3.len();
+                remaining_bytes = remaining_bytes.saturating_sub(bytes);
                 changes.entry(key).or_insert_with(change).proxies += proxies;
             }
         }

@@ -12,6 +12,9 @@ use super::find;
 use crate::proxy::{Problem, Proxy};
 use crate::world::World;
 
+/// Fits a few policies for each of 4,000 services.
+const MAX_INSPECTION_BYTES: usize = 128 << 20;
+
 /// The policies in effect at one sidecar.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inspection {
@@ -105,11 +108,33 @@ impl World {
         });
         let mut whole = Report::detailed();
         mesh.policies.for_proxy(&target).proxy(cx, &mut whole);
-        Ok(Inspection {
-            whole,
-            inbounds: inbounds.collect(),
-            outbounds: outbounds.collect(),
-            problems: self.policy_problems(key.mesh()).cloned().collect(),
-        })
+
+        let mut bytes = 0;
+        let mut fits = |report: &Report| {
+            bytes += rendered_bytes(report);
+            bytes <= MAX_INSPECTION_BYTES
+        };
+        let inbounds = inbounds.take_while(|inbound| fits(&inbound.report)).collect();
+        let outbounds = outbounds.take_while(|outbound| fits(&outbound.report)).collect();
+
+        let mut problems = Vec::from_iter(self.policy_problems(key.mesh()).cloned());
+        if bytes > MAX_INSPECTION_BYTES {
+            let message = "its policies are too large to list for all inbounds and services";
+            problems.push(Problem::new(key, message));
+        }
+        Ok(Inspection { inbounds, outbounds, whole, problems })
     }
+}
+
+/// Estimates the memory that a report takes as JSON values.
+fn rendered_bytes(report: &Report) -> usize {
+    const EXPANSION: usize = 32;
+    const POLICY_BYTES: usize = 4 << 10;
+
+    let mut bytes = report.notes.len() * POLICY_BYTES;
+    for effective in report.effective.iter().flatten() {
+        bytes +=
+            effective.conf.to_string().len() * EXPANSION + effective.policies.len() * POLICY_BYTES;
+    }
+    bytes
 }

@@ -12,6 +12,10 @@ use super::{ClusterPlan, Direction, ProxyPlan, Sidecar, policy_key};
 use crate::proxy::{Problem, Proxy};
 use crate::world::World;
 
+/// Each listener has its own copy of its logs, with the placeholders replaced.
+const MAX_LOG_BYTES: usize = 32 << 20;
+const LOG_OVERHEAD_BYTES: usize = 256;
+
 impl ProxyPlan {
     /// Removes the logs of health checks that the host refuses, or that Envoy cannot open, for which it
     /// would reject their clusters.
@@ -83,6 +87,15 @@ impl Sidecar<'_> {
         };
         let mut resolved = Vec::new();
         for log in logs {
+            if self.log_bytes > MAX_LOG_BYTES {
+                let message = format!(
+                    "further access logs are rejected, because those of one proxy exceed {MAX_LOG_BYTES} bytes"
+                );
+                self.plan.report(Problem::skipped(&proxy.key, message));
+                self.plan.exceeds_quota = true;
+                break;
+            }
+
             let reason = match &log.sink {
                 sink if !proxy.host.allows(Capability::Files) && sink.accesses_host() => {
                     "an access log is skipped, because the host refuses files".to_owned()
@@ -96,6 +109,8 @@ impl Sidecar<'_> {
                 }
                 _ => {
                     let mut log = log.resolve(&source);
+                    self.log_bytes += LOG_OVERHEAD_BYTES;
+                    log.sink.for_each_text(&mut |text| self.log_bytes += text.len());
                     if let LogSink::OpenTelemetry { collector, .. } = &mut log.sink {
                         let Some(bound) = self.add_collector(collector) else { continue };
                         *collector = bound;

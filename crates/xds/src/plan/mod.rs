@@ -195,6 +195,10 @@ struct Sidecar<'a> {
     /// Addresses that have a listener.
     bound_addresses: HashSet<Address>,
     memory_usage: MemoryUsage<'a>,
+    /// The size of the access logs of all listeners so far.
+    log_bytes: usize,
+    /// The matchers of the permissions of all inbounds so far.
+    matchers: usize,
     plan: ProxyPlan,
 }
 
@@ -279,6 +283,8 @@ impl<'a> Sidecar<'a> {
             tracing: None,
             bound_addresses,
             memory_usage: MemoryUsage::new(world.quotas(), proxy.reduction.as_ref()),
+            log_bytes: 0,
+            matchers: 0,
             plan,
         };
         sidecar.plan.add_notes(proxy.key.mesh(), &sidecar.whole.notes);

@@ -37,6 +37,15 @@ fn meta(resource: &Resource) -> Value {
     json!({"type": key.kind(), "mesh": key.mesh(), "name": key.name(), "labels": resource.labels})
 }
 
+/// Like [`meta`], but with only the first labels, because every rule repeats its origins.
+fn origin(policy: &Resource) -> Value {
+    const MAX_LABELS: usize = 24;
+
+    let key = &policy.key;
+    let labels = BTreeMap::from_iter(policy.labels.iter().take(MAX_LABELS));
+    json!({"type": key.kind(), "mesh": key.mesh(), "name": key.name(), "labels": labels})
+}
+
 /// The renderer of one kind's entry in `rules`.
 struct KindRules<'a> {
     state: &'a Snapshot,
@@ -89,7 +98,7 @@ impl KindRules<'_> {
     fn origins(&self, effective: &Effective) -> impl Iterator<Item = Value> {
         let names = effective.policies.iter();
         let keys = names.map(|policy| Key::new(self.kind, self.mesh, &policy.stored_name));
-        keys.filter_map(|key| self.state.get(&key).map(|policy| meta(policy)))
+        keys.filter_map(|key| self.state.get(&key).map(|policy| origin(policy)))
     }
 
     fn rule(&self, matchers: &[Matcher<'_>], effective: &Effective) -> Value {

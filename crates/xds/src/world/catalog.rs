@@ -19,14 +19,16 @@ const MAX_REMOTE_SETS: usize = 32;
 /// The same for pairs of a service tag and an ingress, of which one set is always read.
 const MAX_REMOTES: usize = 256;
 
-/// Each port keeps its own list of instances, and one owner can decide both numbers.
-const MAX_PORTS_PER_INSTANCE: usize = 16;
+/// Each port keeps its own list of instances, and one owner can decide both numbers. An instance can always
+/// belong to this many ports, and the instances of a mesh share the further ones.
+const GUARANTEED_PORTS: usize = 16;
+const MAX_EXTRA_PORTS: usize = 100_000;
 
 /// An inbound that too many ports select.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "more than {MAX_PORTS_PER_INSTANCE} ports of MeshServices select the same inbound, and the others send it \
-     no traffic: remove some, then restart its proxy"
+    "some ports of MeshServices are rejected, because too many inbounds of the mesh are selected by more \
+     than {GUARANTEED_PORTS} each: remove some, then restart the proxy"
 )]
 pub(super) struct TooManyPorts;
 
@@ -169,8 +171,13 @@ impl Catalog {
         best.map(|(_, port)| port)
     }
 
-    /// Returns the ports of this zone's MeshServices that lead to an inbound, up to one more than fit.
-    fn selecting(&self, proxy: &Proxy<'_>, inbound: &Inbound<'_>) -> BTreeSet<Arc<str>> {
+    /// Returns the ports of this zone's MeshServices that lead to an inbound, up to one more than `limit`.
+    fn selecting(
+        &self,
+        proxy: &Proxy<'_>,
+        inbound: &Inbound<'_>,
+        limit: usize,
+    ) -> BTreeSet<Arc<str>> {
         let pairs = inbound.tags.iter().chain(proxy.labels);
         let pairs = pairs.map(|(key, value)| Term::Selects(key.clone(), value.clone()));
         let names = [Some(proxy.name), proxy.name.rsplit_once('.').map(|(short, _)| short)];
@@ -180,7 +187,7 @@ impl Catalog {
         let mut ports = BTreeSet::new();
         for port in candidates.flat_map(|resource| targeting(resource, proxy, inbound)) {
             ports.insert(port.clone());
-            if ports.len() > MAX_PORTS_PER_INSTANCE {
+            if ports.len() > limit {
                 break;
             }
         }
@@ -250,7 +257,10 @@ impl MeshWorld {
         if self.catalog.resources.is_empty() {
             return BTreeSet::new();
         }
-        self.with_inbound((id, instance), |proxy, inbound| self.catalog.selecting(proxy, inbound))
+        let limit = GUARANTEED_PORTS + MAX_EXTRA_PORTS - self.extra_ports;
+        self.with_inbound((id, instance), |proxy, inbound| {
+            self.catalog.selecting(proxy, inbound, limit)
+        })
     }
 
     /// Adds an instance to a port of a MeshService.
@@ -261,8 +271,11 @@ impl MeshWorld {
         instance: &Instance,
     ) -> Result<(), TooManyPorts> {
         let ports = self.ports_by_instance.entry(id.clone()).or_default();
-        if ports.len() == MAX_PORTS_PER_INSTANCE {
-            return Err(TooManyPorts);
+        if ports.len() >= GUARANTEED_PORTS {
+            if self.extra_ports == MAX_EXTRA_PORTS {
+                return Err(TooManyPorts);
+            }
+            self.extra_ports += 1;
         }
 
         ports.push(port.clone());
@@ -270,12 +283,22 @@ impl MeshWorld {
         Ok(())
     }
 
+    /// Forgets and returns the ports that an instance has joined.
+    pub(super) fn take_ports(&mut self, id: &InstanceId) -> Vec<Arc<str>> {
+        let ports = self.ports_by_instance.remove(id).unwrap_or_default();
+        self.extra_ports -= ports.len().saturating_sub(GUARANTEED_PORTS);
+        ports
+    }
+
     /// Removes all members of a port.
     pub(super) fn clear_port(&mut self, port: &Arc<str>) {
         let Some(members) = self.members.remove(port) else { return };
         for id in members.instances.keys() {
-            if let Some(ports) = self.ports_by_instance.get_mut(id) {
-                ports.retain(|joined| joined != port);
+            if let Some(ports) = self.ports_by_instance.get_mut(id)
+                && let Some(index) = ports.iter().position(|joined| joined == port)
+            {
+                ports.swap_remove(index);
+                self.extra_ports -= usize::from(ports.len() >= GUARANTEED_PORTS);
             }
         }
     }
@@ -377,11 +400,31 @@ fn select_remotes<'a>(
     let allowance = MAX_REMOTE_SETS.div_ceil(remotes.len().max(1));
 
     let mut selected = OrdMap::<Key, Arc<RemoteEndpoints>>::new();
+    let is_large = remotes.len() > MAX_REMOTE_SETS;
+    let mut identities = BTreeSet::new();
     for remote in remotes {
         let Some(part) = select_sets(remote, tags, allowance) else { continue };
-        match selected.get_mut(&remote.ingress) {
-            Some(known) => merge(Arc::make_mut(known), &part),
-            None => drop(selected.insert(remote.ingress.clone(), part)),
+        let sets = part.sets.iter().map(|(set, _)| set.clone());
+        let new_identities =
+            Vec::from_iter(sets.filter(|set| identities.insert(set.get(SERVICE_TAG).cloned())));
+        let Some(known) = selected.get_mut(&remote.ingress) else {
+            selected.insert(remote.ingress.clone(), part);
+            continue;
+        };
+
+        let known = Arc::make_mut(known);
+        known.other_identities.extend(new_identities.iter().cloned());
+        if !is_large {
+            merge(known, &part);
+            continue;
+        }
+
+        // Clients need every ingress and every identity, but not every pair of them.
+        known.callers = any_caller();
+        known.sets.extend(new_identities.into_iter().map(|set| (set, 0)));
+        let instances = part.sets.iter().fold(0, |sum, (_, count)| count.saturating_add(sum));
+        if let Some((_, count)) = known.sets.first_mut() {
+            *count = count.saturating_add(instances);
         }
     }
     selected
@@ -395,7 +438,9 @@ fn select_sets(
 ) -> Option<Arc<RemoteEndpoints>> {
     if remote.sets.len() > allowance {
         // The permissions of the other sets are unknown now, so any client may be allowed.
-        return Some(Arc::new(remote.with_sets(vec![remote.summary.clone()], any_caller())));
+        let mut sets = vec![remote.summary.clone()];
+        sets.extend(remote.other_identities.iter().map(|set| (set.clone(), 0)));
+        return Some(Arc::new(remote.with_sets(sets, any_caller())));
     }
 
     let sets = remote.sets.iter().filter(|(set, _)| includes(set, tags));

@@ -154,11 +154,12 @@ impl World {
                 let external = service.facts.externals.iter().map(|external| &external.tags);
                 let found =
                     service.all_tag_sets().chain(external).filter_map(|tags| outbound.apply(tags));
-                hosts.extend(found.map(|(name, port, tags)| Host {
-                    name: name.into(),
-                    port,
-                    tags,
-                }));
+                for (name, port, tags) in found {
+                    hosts.insert(Host { name: name.into(), port, tags });
+                    if hosts.len() > MAX_HOSTS {
+                        hosts.pop_last();
+                    }
+                }
             }
         }
         let mut hosts: Vec<_> = hosts.into_iter().take(MAX_HOSTS).collect();

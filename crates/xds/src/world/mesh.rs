@@ -43,6 +43,8 @@ pub(crate) struct MeshWorld {
     pub(super) members: OrdMap<Arc<str>, Members>,
     /// The ports of MeshServices that each local instance belongs to, if there are any.
     pub(super) ports_by_instance: OrdMap<InstanceId, Vec<Arc<str>>>,
+    /// How many of those exceed what each instance is guaranteed.
+    pub(super) extra_ports: usize,
     /// Reference counts of the subsets that routes use as destinations.
     pub(super) route_subsets: OrdMap<(Arc<str>, Tags), usize>,
     /// Reference counts of the tag sets whose instances retries avoid.

@@ -359,16 +359,14 @@ impl MeshWorld {
             selections.push(found.0.clone());
             seen.insert(found);
         }
-        let mut remote_sets = BTreeSet::new();
         for remote in members.remotes.values() {
-            remote_sets.extend(remote.sets.iter().map(|(tags, _)| tags));
+            selections.extend(remote.sets.iter().map(|(tags, _)| self.select_by_tags("", tags)));
             if callers.remote.len() > 2 * MAX_PUBLISHED_CALLERS {
                 callers.remote.insert(ANY_SERVICE.to_owned());
             } else {
                 callers.remote.extend(remote.callers.iter().cloned());
             }
         }
-        selections.extend(remote_sets.into_iter().map(|tags| self.select_by_tags("", tags)));
         let externals = self.facts(service).map_or(&[][..], |facts| &facts.externals);
         if members.is_empty() && externals.is_empty() {
             selections.push(self.select_by_tags(zone, &self.expected_tags(service)));

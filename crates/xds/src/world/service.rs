@@ -64,6 +64,8 @@ pub(crate) struct RemoteEndpoints {
     pub(crate) sets: Vec<(Arc<Tags>, u32)>,
     /// One set that stands for all: that with the most basic protocol, and the total count.
     pub(crate) summary: (Arc<Tags>, u32),
+    /// For a port, a set of each further service tag. Clients verify these even if they use the summary.
+    pub(crate) other_identities: Vec<Arc<Tags>>,
     pub(crate) ports: BTreeSet<u16>,
     /// The calling services that the zone has published.
     pub(crate) callers: Arc<BTreeSet<String>>,
@@ -81,6 +83,7 @@ impl RemoteEndpoints {
             zone: self.zone.clone(),
             addresses: self.addresses.clone(),
             summary: self.summary.clone(),
+            other_identities: self.other_identities.clone(),
             ports: self.ports.clone(),
             sets,
             callers,

@@ -1,5 +1,6 @@
 //! Service subsets: the instances that match a set of tags and back one cluster.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -168,14 +169,22 @@ impl Preference {
 /// Labels each endpoint of a subset with the omitted tag sets that all instances behind it have.
 fn labels(service: &Service, subset: &Tags) -> BTreeMap<(IpAddr, u16), Vec<String>> {
     let mut labels = BTreeMap::<_, Vec<String>>::new();
+    if service.omitted_hosts.is_empty() {
+        return labels;
+    }
+
+    let instances = service.members.instances.values();
+    let instances = Vec::from_iter(instances.filter(|at| includes(&at.tags, subset)));
     for omitted in service.omitted_hosts.keys() {
-        let local = service.members.instances.values().filter(|at| includes(&at.tags, omitted));
+        let label = LazyCell::new(|| names::host_label(omitted));
+        let local = instances.iter().filter(|at| includes(&at.tags, omitted));
         let remote = service.remotes().filter(|remote| {
-            remote.sets.iter().all(|(tags, _)| !includes(tags, subset) || includes(tags, omitted))
+            let mut sets = remote.sets.iter().filter(|(tags, _)| includes(tags, subset)).peekable();
+            sets.peek().is_some() && sets.all(|(tags, _)| includes(tags, omitted))
         });
         let remote = remote.flat_map(|remote| remote.addresses.iter().map(|ip| (*ip, remote.port)));
         for address in local.map(|at| (at.address, at.port)).chain(remote) {
-            labels.entry(address).or_default().push(names::host_label(omitted));
+            labels.entry(address).or_default().push(String::clone(&label));
         }
     }
     labels

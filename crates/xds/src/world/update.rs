@@ -178,8 +178,8 @@ impl World {
                 }
                 for (index, inbound) in dataplane.networking.inbound.iter().enumerate() {
                     let (service, id) = (Arc::<str>::from(inbound.service()), (key.clone(), index));
-                    let ports = world.ports_by_instance.remove(&id);
-                    for service in ports.into_iter().flatten().chain([service]) {
+                    let ports = world.take_ports(&id);
+                    for service in ports.into_iter().chain([service]) {
                         world.update_members(&service, |members| members.remove(&id));
                         stale.services.insert((mesh.clone(), service));
                     }
@@ -290,6 +290,7 @@ impl World {
                 ports: ports.into_iter().take(MAX_PORTS).copied().collect(),
                 callers: bounded_callers(callers.cloned().collect()),
                 summary: (most_basic.cloned().unwrap_or_default(), total),
+                other_identities: Vec::new(),
                 sets,
             });
             self.meshes.entry(mesh.clone()).or_default().update_members(&service, |members| {

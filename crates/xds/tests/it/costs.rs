@@ -247,17 +247,31 @@ fn owner_pays_once_for_a_shared_resource_until_it_is_dropped() {
 }
 
 #[test]
-fn instance_cannot_be_multiplied_by_ports() {
-    let problems = |count: u16| {
-        let ports =
-            Value::from_iter((1..=count).map(|port| json!({"port": port, "targetPort": 80})));
-        let spec =
-            json!({"selector": {"dataplaneTags": {"kuma.io/service": "web"}}, "ports": ports});
-        let manifests = format!("{MESH}---\n{}", policy("MeshService", "wide", spec));
-        let mut resources = cases::resources(&manifests);
-        resources.last_mut().unwrap().owner = Owner::zone(cases::ZONE);
-        World::new(cases::ZONE, Loopback::Denied, &cases::snapshot(&resources)).problems().count()
+fn instances_cannot_be_multiplied_by_ports() {
+    let ports = Value::from_iter((1..=116).map(|port| json!({"port": port, "targetPort": 80})));
+    let spec = json!({"selector": {"dataplaneTags": {"kuma.io/service": SERVICE}}, "ports": ports});
+    let mut service = policy("MeshService", "wide", spec);
+    service["labels"] = json!({"kuma.io/zone": cases::ZONE});
+
+    let manifests = Vec::from_iter((0..1003).map(pod).chain([service]).map(|it| it.to_string()));
+    let resources = Vec::from_iter(manifests.iter().flat_map(|it| cases::resources(it)));
+    let world = World::new(cases::ZONE, Loopback::Denied, &cases::snapshot(&resources));
+    assert_eq!(world.problems().count(), 3);
+}
+
+#[test]
+fn large_policy_cannot_be_multiplied_by_inbounds() {
+    let log = |name: &str, bytes: usize| {
+        let file = |number| json!({"path": "/dev/stdout", "format": {"type": "Plain", "plain": format!("{number:0bytes$}")}});
+        let backends =
+            Value::from_iter((0..4).map(|number| json!({"type": "File", "file": file(number)})));
+        policy("MeshAccessLog", name, json!({"rules": [{"default": {"backends": backends}}]}))
     };
-    assert_eq!(problems(16), 0);
-    assert_eq!(problems(128), 1);
+    assert_eq!(skipped(&configure([log("large", 8000)])), [""; 0]);
+
+    let mut web = pod(1);
+    web["name"] = "web".into();
+    web["networking"]["inbound"] =
+        (1..=128).map(|port| json!({"port": port, "tags": {"kuma.io/service": "web"}})).collect();
+    assert_eq!(skipped(&configure([web, log("large", 8000), log("small", 10)])), ["large"]);
 }

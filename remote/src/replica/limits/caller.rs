@@ -100,7 +100,7 @@ fn client_name(claims: &DataplaneClaims) -> String {
 /// The sender of a request.
 pub(crate) struct Caller {
     /// The account to charge: the credential's name, or else the source network.
-    pub(super) client: Arc<str>,
+    pub(crate) client: Arc<str>,
     pub(super) credential: Option<Arc<SignedCredential>>,
     /// The authentication error, and a permit from the budget for unauthenticated requests.
     unauthenticated: Option<(AuthnError, Permit)>,

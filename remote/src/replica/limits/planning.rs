@@ -13,18 +13,25 @@ const CONCURRENT_OWNERS: usize = 8;
 /// The threads that plan proxies.
 pub(crate) struct Planners {
     by_owner: Turns,
+    /// Twice as many, so that one owner leaves threads to the rest of its mesh.
+    by_mesh: Turns,
     total: Semaphore,
 }
 
 impl Planners {
     pub(super) fn new() -> Self {
         let threads = Handle::current().metrics().num_workers();
-        Self { by_owner: Turns::new(threads), total: Semaphore::new(threads * CONCURRENT_OWNERS) }
+        Self {
+            by_owner: Turns::new(threads),
+            by_mesh: Turns::new(2 * threads),
+            total: Semaphore::new(threads * CONCURRENT_OWNERS),
+        }
     }
 
-    /// Waits for a turn of `owner`, and then runs `plan`.
-    pub(crate) async fn run<T>(&self, owner: &str, plan: impl FnOnce() -> T) -> T {
+    /// Waits for a turn of `owner` and of its `mesh`, and then runs `plan`.
+    pub(crate) async fn run<T>(&self, mesh: &str, owner: &str, plan: impl FnOnce() -> T) -> T {
         let _turn = self.by_owner.acquire(owner).await;
+        let _mesh_turn = self.by_mesh.acquire(mesh).await;
         let _thread = self.total.acquire().await;
         run_blocking(plan)
     }
@@ -53,11 +60,13 @@ mod tests {
                 started.add_permits(1);
                 released.wait();
             };
-            tasks.spawn(async move { planners.run("evil", slow_plan).await });
+            tasks.spawn(async move { planners.run("default", "evil", slow_plan).await });
         }
         drop(started.acquire_many(2).await);
 
-        tasks.spawn(async move { planners.run("shop", || released.set(()).unwrap()).await });
+        tasks.spawn(
+            async move { planners.run("default", "shop", || released.set(()).unwrap()).await },
+        );
         tasks.join_all().await;
     }
 }

@@ -29,6 +29,7 @@ impl ProxyStream {
         view: &View,
     ) -> Option<(ProxyConfig, Vec<String>)> {
         self.proxy.reduction = None;
+        self.is_over_quota = false;
         loop {
             let (configured, issue_errors) = self.configure(view);
             match self.footprint.charge_config(&configured.config, self.proxy.reduction.as_ref()) {
@@ -54,6 +55,7 @@ impl ProxyStream {
         }
         self.out.extend(self.session.on_update(updates, Versions::default()));
 
+        self.is_over_quota = true;
         self.faults = [format!("its new configuration is rejected, because {error}")].into();
         self.record_acks();
     }
