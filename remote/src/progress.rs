@@ -340,6 +340,16 @@ mod tests {
         Key::new(Kind::Dataplane, "default", name)
     }
 
+    #[test]
+    fn slow_proxies_do_not_hide_a_stuck_one() {
+        let stuck = Laggard { reason: "a listener: rejected".to_owned(), ..Laggard::default() };
+        let mut laggards = vec![Laggard::default(); 2 * MAX_LAGGARDS];
+        laggards.push(stuck.clone());
+
+        truncate_laggards(&mut laggards);
+        assert_eq!(laggards[MAX_LAGGARDS - 1..], [stuck]);
+    }
+
     /// Builds acks from `(name, version, fault)` tuples. Version `last` affects all proxies.
     fn acks(proxies: &[(&str, u64, &str)], last: u64) -> Acks {
         let (acks, at) = (Acks::new(), |version| Versions { owner: version, local: version });

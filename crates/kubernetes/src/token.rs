@@ -24,7 +24,7 @@ const CLOCK_SKEW_SECONDS: i64 = 300;
 pub struct PodIdentity {
     /// The UID of the cluster that issued the token.
     pub(crate) cluster: String,
-    pub namespace: String,
+    pub(crate) namespace: String,
     pub(crate) name: String,
     pub(crate) uid: String,
     pub(crate) service_account: String,

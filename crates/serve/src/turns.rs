@@ -29,7 +29,13 @@ impl Turns {
             return queue;
         }
 
-        queues.retain(|_, queue| queue.strong_count() > 0);
+        // Sweeping only a full table keeps this cheap while thousands of clients wait.
+        if queues.len() == queues.capacity() {
+            queues.retain(|_, queue| queue.strong_count() > 0);
+            let waiting = queues.len();
+            queues.reserve(waiting);
+        }
+
         let queue = Arc::new(Semaphore::new(self.per_client));
         queues.insert(client.to_owned(), Arc::downgrade(&queue));
         queue

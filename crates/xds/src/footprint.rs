@@ -32,6 +32,8 @@ pub struct Reduction {
     pub(crate) reason: FootprintExceeded,
     /// The accounts whose producer policies or large policies are skipped.
     pub(crate) accounts: Vec<Account>,
+    /// Whether inbound policies are skipped too. That is the last resort, because a producer can cause a reduction.
+    pub includes_inbounds: bool,
 }
 
 impl Reduction {
@@ -48,7 +50,11 @@ impl Reduction {
         let mut total = Holdings::default();
         total.add(&large_resources(&full.config));
         by_account.retain(|_, own| own.bytes * SKIPPED_SHARE_DIVISOR >= total.bytes);
-        Self { reason, accounts: by_account.into_keys().cloned().collect() }
+        Self {
+            reason,
+            accounts: by_account.into_keys().cloned().collect(),
+            includes_inbounds: false,
+        }
     }
 }
 

@@ -14,6 +14,7 @@ mod tests;
 mod work;
 
 use std::cell::LazyCell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub use policies::Policies;
@@ -24,7 +25,7 @@ use crate::destination::{Destination, Protocol};
 use crate::kind::{Phase, PolicyKind};
 use crate::kinds::{Logging, MeshTracing};
 use crate::plan::{
-    Access, ClusterSettings, Collector, InboundPlan, OutboundPlan, ProxySettings, RetryRule,
+    Access, Client, ClusterSettings, Collector, InboundPlan, OutboundPlan, ProxySettings, RetryRule,
 };
 use crate::policy::{Item, Order, Policy, UNCHARGED_BYTES};
 use crate::role::PolicyRole;
@@ -35,6 +36,9 @@ pub(crate) use apply::{Apply, Target};
 use apply::{Evaluation, RouteContext};
 use layers::{RuleIndex, by_client, is_for_service, route_layers, service_layers, targets_routes};
 use work::{COMPARISONS_PER_STEP, Work};
+
+/// The most that the routes, or the rate limits, of all inbounds of one proxy may take.
+const MAX_CLIENT_MATCHERS: usize = 1 << 17;
 
 /// The most that the permissions of one inbound may take, which is about 2,500 callers.
 const MAX_PERMISSION_BYTES: usize = 256 << 10;
@@ -213,7 +217,35 @@ impl Selection {
                 report.note(name, Severity::Skipped, message.clone());
             }
         }
+        self.limit_clients(&mut plan, 1, report);
         plan
+    }
+
+    /// Removes and reports the settings for single clients that do not fit in the share of one of `inbounds`.
+    pub fn limit_clients(&self, plan: &mut InboundPlan, inbounds: usize, report: &mut Report) {
+        let share = MAX_CLIENT_MATCHERS / inbounds.max(1);
+        let mut skipped_kinds = Vec::new();
+        if plan.route_matchers() > share && !plan.faults_by_client.is_empty() {
+            plan.faults_by_client.clear();
+            skipped_kinds.extend(["MeshFaultInjection", "FaultInjection"]);
+        }
+        if plan.route_matchers() > share && plan.timeouts.len() > 1 {
+            plan.timeouts.retain(|(client, _)| *client == Client::Any);
+            skipped_kinds.push("MeshTimeout");
+        }
+        if plan.limit_matchers() > share {
+            plan.request_limits.retain(|(client, _)| *client == Client::Any);
+            skipped_kinds.extend(["MeshRateLimit", "RateLimit"]);
+        }
+
+        let skipped = self.policies().filter(|policy| skipped_kinds.contains(&policy.kind.name));
+        for name in BTreeSet::from_iter(skipped.map(Policy::name)) {
+            let message = format!(
+                "not fully applied, because the inbounds of one proxy would need more than \
+                 {MAX_CLIENT_MATCHERS} matchers to tell their clients apart: select fewer clients"
+            );
+            report.note(name, Severity::Skipped, message);
+        }
     }
 
     /// Returns who may call the inbound that this selection was made for. Only permissions are evaluated.

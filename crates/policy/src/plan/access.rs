@@ -73,6 +73,20 @@ fn extends(id: &str, prefix: &str) -> bool {
 }
 
 impl Client {
+    /// Returns how many matchers it counts as: one for each tag or ID, and more for a long one.
+    pub fn matchers(&self) -> usize {
+        const BYTES_PER_MATCHER: usize = 128;
+
+        let weight = |bytes: usize| 1 + bytes / BYTES_PER_MATCHER;
+        match self {
+            Self::Tagged(tags) if !tags.is_empty() => {
+                tags.iter().map(|(key, value)| weight(key.len() + value.len())).sum()
+            }
+            Self::Spiffe { id, .. } => weight(id.len()),
+            Self::Any | Self::Tagged(_) => 1,
+        }
+    }
+
     /// Returns whether this matches every client that `other` does, by SPIFFE ID.
     pub(crate) fn includes(&self, other: &Self) -> bool {
         match (self, other) {
@@ -134,9 +148,9 @@ impl Access {
     /// the later ones that have another decision.
     pub fn matchers(&self) -> usize {
         let mut earlier = [0; 3];
-        let mut matchers = self.rules.len();
+        let mut matchers = self.rules.iter().map(|rule| rule.client.matchers()).sum();
         for (index, item) in self.from_items.iter().enumerate() {
-            matchers += 1 + index - earlier[item.decision as usize];
+            matchers += item.client.matchers() * (1 + index - earlier[item.decision as usize]);
             earlier[item.decision as usize] += 1;
         }
         matchers

@@ -110,8 +110,7 @@ impl LogSink {
         found
     }
 
-    /// Visits each format string.
-    pub fn for_each_text(&mut self, visit: &mut impl FnMut(&mut String)) {
+    fn for_each_text(&mut self, visit: &mut impl FnMut(&mut String)) {
         match self {
             Self::File(_, format) | Self::Tcp(_, format) => format.value.for_each_text(visit),
             Self::OpenTelemetry { body, attributes, .. } => {

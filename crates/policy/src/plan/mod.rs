@@ -110,6 +110,25 @@ pub struct InboundPlan {
 }
 
 impl InboundPlan {
+    /// Estimates the matchers in its routes. There is one route for each pair of a client with faults and a
+    /// client with timeouts.
+    pub fn route_matchers(&self) -> usize {
+        const MATCHERS_PER_ROUTE: usize = 16;
+
+        let common: usize = self.faults.iter().map(|(client, _)| client.matchers()).sum();
+        let of_faults = self.faults_by_client.iter().map(|(client, _)| client.matchers()).max();
+        let of_timeouts = self.timeouts.iter().map(|(client, _)| client.matchers()).max();
+        let per_route =
+            MATCHERS_PER_ROUTE + common + of_faults.unwrap_or(0) + of_timeouts.unwrap_or(0);
+        (1 + self.faults_by_client.len()) * self.timeouts.len() * per_route
+    }
+
+    /// Returns the matchers in its rate limits. Each client's repeats the earlier clients.
+    pub fn limit_matchers(&self) -> usize {
+        let limits = self.request_limits.iter().rev().enumerate();
+        limits.map(|(later, (client, _))| client.matchers() * (1 + later)).sum()
+    }
+
     /// Returns the plan of an inbound that no policy selects.
     pub fn new(protocol: Protocol) -> Self {
         let connection = ConnectionSettings::new(protocol.is_http(), 2 * IDLE_TIMEOUT);

@@ -14,7 +14,7 @@ use higuma_model::{Key, Metric, QuotaScope, quota_remedy};
 use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
 use higuma_policy::plan::{Access, ClusterSettings, HealthCheck, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::services::{Origination, Pem};
-use higuma_policy::{Context, Labels, Policy, Report, Selection, subset_tags};
+use higuma_policy::{Context, Labels, Policy, Report, Selection, Severity, subset_tags};
 
 use super::costs::CLUSTER_BYTES;
 use super::inbound::{route_to, routes};
@@ -237,8 +237,16 @@ impl Egress<'_> {
         }
 
         let protocol = cluster.protocol();
-        let mut inbound =
-            first.selection.inbound(&service.name, protocol, cx, &mut Report::default());
+        let mut report = Report::default();
+        let mut inbound = first.selection.inbound(&service.name, protocol, cx, &mut report);
+        report.notes.retain(|note| note.severity == Severity::Skipped);
+        self.plan.add_notes(mesh_name, &report.notes);
+
+        let matchers = (inbound.route_matchers() + inbound.limit_matchers()) as u64;
+        if !self.charge(mesh_name, &first.key, matchers * MATCHER_BYTES) {
+            return;
+        }
+
         let mtls = Authorization::new(mesh_name, mesh, self.world.zone(), first.access.clone());
         let (stat_prefix, connection) = (Arc::<str>::from(&*cluster.stat_name), inbound.connection);
         let mut route_table = None;

@@ -114,7 +114,8 @@ impl Sidecar<'_> {
 
     /// Removes the policies that exceed an inbound's share of its proxy, but none that decides who may connect.
     fn within_share(&mut self, selection: Selection) -> Selection {
-        let share = match self.proxy.reduction {
+        let reduction = self.proxy.reduction.as_ref().filter(|it| it.includes_inbounds);
+        let share = match reduction {
             Some(_) => MAX_REDUCED_BYTES,
             None => MAX_OPTIONAL_BYTES / self.dataplane.networking.inbound.len().max(1),
         };
@@ -130,7 +131,7 @@ impl Sidecar<'_> {
             (policy.role() != PolicyRole::System, policy.bytes(), policy.name())
         });
 
-        let reason = match &self.proxy.reduction {
+        let reason = match reduction {
             Some(reduction) => reduction.reason.to_string(),
             None => format!(
                 "those of one proxy can have {MAX_OPTIONAL_BYTES} bytes of policies together"
@@ -169,6 +170,7 @@ impl Sidecar<'_> {
         let selection = inbound.index.map(|index| self.policies.inbound(index)).unwrap_or_default();
         let selection = self.within_share(selection);
         let mut plan = selection.inbound(inbound.service, protocol, self.context(), &mut report);
+        selection.limit_clients(&mut plan, self.dataplane.networking.inbound.len(), &mut report);
         self.plan.add_notes(&self.mesh_name, &report.notes);
         self.charge_permissions(&mut plan.access);
         let cluster = self.application_cluster(inbound.application, &plan.cluster);

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use higuma_model::Key;
 use higuma_model::spec::METRICS_SERVICE;
 use higuma_policy::services::ServicePort;
-use higuma_policy::{Context, Destination, Protocol, Report, Services as _, Tags};
+use higuma_policy::{
+    Context, Destination, Effective, Place, Protocol, Report, Services as _, Tags,
+};
 
 use super::find;
 use crate::proxy::{Problem, Proxy};
@@ -14,6 +16,7 @@ use crate::world::World;
 
 /// Fits a few policies for each of 4,000 services.
 const MAX_INSPECTION_BYTES: usize = 128 << 20;
+const POLICY_BYTES: usize = 4 << 10;
 
 /// The policies in effect at one sidecar.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -128,13 +131,19 @@ impl World {
 
 /// Estimates the memory that a report takes as JSON values.
 fn rendered_bytes(report: &Report) -> usize {
-    const EXPANSION: usize = 32;
-    const POLICY_BYTES: usize = 4 << 10;
+    let settings: usize = report.effective.iter().flatten().map(effective_bytes).sum();
+    settings + report.notes.len() * POLICY_BYTES
+}
 
-    let mut bytes = report.notes.len() * POLICY_BYTES;
-    for effective in report.effective.iter().flatten() {
-        bytes +=
-            effective.conf.to_string().len() * EXPANSION + effective.policies.len() * POLICY_BYTES;
-    }
-    bytes
+/// The same for one merged configuration with its origins.
+pub(crate) fn effective_bytes(effective: &Effective) -> usize {
+    const EXPANSION: usize = 32;
+
+    let selector = match &effective.place {
+        Place::Inbound(client) => client.matchers() * EXPANSION,
+        Place::Route(rule) => rule.matches.len(),
+        Place::Proxy | Place::Outbound => 0,
+    };
+    (selector + effective.conf.to_string().len()) * EXPANSION
+        + effective.policies.len() * POLICY_BYTES
 }

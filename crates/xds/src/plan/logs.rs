@@ -1,5 +1,6 @@
 //! Binding of access logs to one proxy.
 
+use std::hash::{Hash as _, Hasher};
 use std::sync::Arc;
 
 use higuma_model::Kind;
@@ -15,6 +16,25 @@ use crate::world::World;
 /// Each listener has its own copy of its logs, with the placeholders replaced.
 const MAX_LOG_BYTES: usize = 32 << 20;
 const LOG_OVERHEAD_BYTES: usize = 256;
+
+/// Returns the size of all fields of a log, including its keys and its filter.
+fn size(log: &AccessLog) -> usize {
+    struct ByteCounter(usize);
+
+    impl Hasher for ByteCounter {
+        fn write(&mut self, bytes: &[u8]) {
+            self.0 += bytes.len();
+        }
+
+        fn finish(&self) -> u64 {
+            self.0 as u64
+        }
+    }
+
+    let mut counter = ByteCounter(LOG_OVERHEAD_BYTES);
+    log.hash(&mut counter);
+    counter.0
+}
 
 impl ProxyPlan {
     /// Removes the logs of health checks that the host refuses, or that Envoy cannot open, for which it
@@ -109,8 +129,7 @@ impl Sidecar<'_> {
                 }
                 _ => {
                     let mut log = log.resolve(&source);
-                    self.log_bytes += LOG_OVERHEAD_BYTES;
-                    log.sink.for_each_text(&mut |text| self.log_bytes += text.len());
+                    self.log_bytes += size(&log);
                     if let LogSink::OpenTelemetry { collector, .. } = &mut log.sink {
                         let Some(bound) = self.add_collector(collector) else { continue };
                         *collector = bound;

@@ -33,6 +33,7 @@ use higuma_policy::{Context, Note, PolicyName, Selector, Severity, Tags};
 
 pub(crate) use cluster::{ClusterPlan, Discovery, HttpPool, UpstreamTls};
 pub(crate) use external::{PRIVATE_HEADERS, Server};
+pub(crate) use inspect::effective_bytes;
 pub use inspect::{InboundInspection, Inspection, OutboundInspection};
 pub(crate) use outbound::{BoundOutbound, Outbound};
 pub(crate) use resources::{

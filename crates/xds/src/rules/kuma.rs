@@ -1,5 +1,6 @@
 //! The part of a `_rules` response that Kuma defines. It covers targetRef policies only.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use higuma_model::{Key, Kind, Resource, Snapshot};
@@ -9,15 +10,22 @@ use serde_json::{Value, json};
 
 use super::subsets::{Matcher, partition};
 use super::{applied, matches, spiffe_match, tagged_clients};
+use crate::plan::effective_bytes;
 use crate::{InboundInspection, Inspection};
 
 /// The tag by which Kuma refers to a rule of a MeshHTTPRoute.
 const ROUTE_TAG: &str = "__rule-matches-hash__";
 
+/// The memory for the subsets of all inbounds as JSON values, and for one of their matchers.
+const MAX_SUBSET_BYTES: usize = 64 << 20;
+const MATCHER_BYTES: usize = 1 << 10;
+
 pub(super) fn response(state: &Snapshot, dataplane: &Resource, inspection: &Inspection) -> Value {
     let kinds = Kind::ALL.into_iter().filter(|kind| kind.info().is_target_ref_policy());
     let mesh = dataplane.key.mesh();
-    let rules = kinds.filter_map(|kind| KindRules { state, mesh, kind }.render(inspection));
+    let remaining_bytes = &Cell::new(MAX_SUBSET_BYTES);
+    let rules = kinds
+        .filter_map(|kind| KindRules { state, mesh, kind, remaining_bytes }.render(inspection));
     let all = inspection.outbounds.iter().flat_map(|outbound| applied(&outbound.report));
     let routes = all.filter_map(|effective| match &effective.place {
         Place::Route(rule) => Some((rule.hash(), rule)),
@@ -51,6 +59,8 @@ struct KindRules<'a> {
     state: &'a Snapshot,
     mesh: &'a str,
     kind: Kind,
+    /// The remainder of [`MAX_SUBSET_BYTES`].
+    remaining_bytes: &'a Cell<usize>,
 }
 
 impl KindRules<'_> {
@@ -165,8 +175,14 @@ impl KindRules<'_> {
         let items = self.applied(&inbound.report);
         let (items, selectors): (Vec<_>, Vec<_>) =
             items.filter_map(|item| Some((item, tagged_clients(item)?))).unzip();
-        let subsets = partition(&selectors)?.into_iter();
-        Some(subsets.map(|(index, subset)| self.rule(&subset, items[index])).collect())
+
+        let mut rules = Vec::new();
+        for (index, subset) in partition(&selectors)? {
+            let bytes = subset.len() * MATCHER_BYTES + effective_bytes(items[index]);
+            self.remaining_bytes.set(self.remaining_bytes.get().checked_sub(bytes)?);
+            rules.push(self.rule(&subset, items[index]));
+        }
+        Some(rules)
     }
 
     fn rules_by_identity(&self, inbound: &InboundInspection) -> Vec<Value> {

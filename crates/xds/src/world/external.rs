@@ -1,7 +1,7 @@
 //! Servers outside the mesh. With a zone egress, their services have the egresses as instances.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use higuma_model::spec::{EGRESS_IDENTITY, PROTOCOL_TAG, SERVICE_TAG, Tags, ZONE_TAG};
 use higuma_model::{Backing, Key, Kind, holds_ca_key, is_internal_secret};
@@ -15,8 +15,8 @@ use rustls::sign::CertifiedKey;
 
 use super::MeshWorld;
 use super::egress::Egress;
+use super::permissions::PermissionCache;
 use super::service::{Instance, MAX_PORTS, Members, Service, ServiceFacts, includes};
-use crate::cache::WeakSet;
 use crate::proxy::Problem;
 
 /// A MeshExternalService or an ExternalService.
@@ -103,15 +103,19 @@ impl MeshWorld {
         &self,
         (mesh, zone): (&str, &str),
         service: &str,
+        cache: &mut PermissionCache,
     ) -> Vec<Arc<External>> {
-        let external = |key: Key,
-                        tags: Tags,
-                        servers: &ExternalServers,
-                        selection: Option<Selection>| {
+        let mut external = |key: Key,
+                            tags: Tags,
+                            servers: &ExternalServers,
+                            selection: Option<Selection>| {
             let is_open = !self.mtls.sends_tls || selection.is_none() && !self.forbids_external();
             let selection = selection.unwrap_or_default();
-            let access =
-                if is_open { Access::allow_all() } else { self.access(service, &selection) };
+            let access = if is_open {
+                Arc::new(Access::allow_all())
+            } else {
+                cache.access(self, service, &selection)
+            };
             let tls =
                 servers.tls.as_ref().map(|tls| self.load(mesh, tls).map(Arc::new)).transpose();
             External {
@@ -123,7 +127,7 @@ impl MeshWorld {
                 endpoints: servers.endpoints.clone(),
                 intercepts: false,
                 selection,
-                access: share(&access),
+                access,
             }
         };
         if let Some((Backing::External(servers), port)) =
@@ -192,12 +196,6 @@ impl MeshWorld {
         }
         Ok(tls)
     }
-}
-
-/// Returns one copy of equal permissions, which can be large and select every external service.
-fn share(access: &Access) -> Arc<Access> {
-    static SHARED: LazyLock<WeakSet<Access>> = LazyLock::new(WeakSet::default);
-    SHARED.get_or_insert_with(access, |known| known == access, || access.clone())
 }
 
 fn certificates(Pem(pem): &Pem) -> Option<Vec<CertificateDer<'static>>> {

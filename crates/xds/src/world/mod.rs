@@ -20,6 +20,7 @@ mod generated;
 mod hostnames;
 mod members;
 mod mesh;
+mod permissions;
 mod refresh;
 mod scope;
 mod service;

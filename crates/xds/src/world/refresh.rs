@@ -13,6 +13,7 @@ use imbl::OrdMap;
 use super::affected::{Affected, ServiceKey};
 use super::catalog::lookup_key;
 use super::external::add_egresses;
+use super::permissions::PermissionCache;
 use super::service::{Service, ServiceDiff};
 use super::update::{decode, ignored};
 use super::{MeshWorld, World};
@@ -208,9 +209,10 @@ impl World {
             let Some(mesh) = self.meshes.get_mut(&name) else { continue };
             mesh.catalog.add_dependents(&mut services);
             mesh.derive_members(&services);
+            let mut cache = PermissionCache::default();
             for service in services {
                 let key = (name.clone(), service);
-                self.rebuild(&key, &mut stale, &mut affected);
+                self.rebuild(&key, &mut cache, &mut stale, &mut affected);
                 let own_name =
                     ServiceId::parse(&key.1).map_or_else(|| key.1.clone(), |id| id.name.into());
                 stale.stored.insert((name.clone(), own_name));
@@ -229,10 +231,16 @@ impl World {
         affected
     }
 
-    fn rebuild(&mut self, key: &ServiceKey, stale: &mut Stale, affected: &mut Affected) {
+    fn rebuild(
+        &mut self,
+        key: &ServiceKey,
+        cache: &mut PermissionCache,
+        stale: &mut Stale,
+        affected: &mut Affected,
+    ) {
         let (name, service) = key;
         let Some(mesh) = self.meshes.get(name) else { return };
-        let (before, after) = (mesh.services.get(service).cloned(), self.build(key, mesh));
+        let (before, after) = (mesh.services.get(service).cloned(), self.build(key, mesh, cache));
         let diff = ServiceDiff::between(before.as_deref(), after.as_ref());
         if diff == ServiceDiff::NONE {
             return;
@@ -253,9 +261,14 @@ impl World {
     }
 
     /// Returns `None` for a service that has no members and is not a port of a resource.
-    fn build(&self, (mesh_name, name): &ServiceKey, mesh: &MeshWorld) -> Option<Service> {
+    fn build(
+        &self,
+        (mesh_name, name): &ServiceKey,
+        mesh: &MeshWorld,
+        cache: &mut PermissionCache,
+    ) -> Option<Service> {
         let (settings, omitted) = (self.settings(mesh_name, mesh), mesh.omitted_hosts.clone());
-        let externals = mesh.externals_of((mesh_name, &self.zone), name);
+        let externals = mesh.externals_of((mesh_name, &self.zone), name, cache);
         let mut members = mesh.members.get(name).cloned().unwrap_or_default();
         let egresses = settings.uses_egress.then(|| self.egresses.clone());
         add_egresses(&mut members, &externals, &egresses.clone().unwrap_or_default(), &self.zone);

@@ -11,12 +11,13 @@ use higuma_model::{Backing, Key, vip};
 use higuma_policy::plan::{Access, Caller, Client};
 use higuma_policy::services::{ServiceId, ServiceRef};
 use higuma_policy::{
-    ANY_SERVICE, BackendName, Context, Destination, Inbound, Labels, NAMESPACE_LABEL, Policy,
-    PolicyRole, Proxy, Report, Selection, Services as _,
+    ANY_SERVICE, BackendName, Destination, Inbound, Labels, NAMESPACE_LABEL, Policy, PolicyRole,
+    Proxy, Selection, Services as _,
 };
 use imbl::OrdMap;
 
 use super::affected::{Affected, ServiceKey};
+use super::permissions::PermissionCache;
 use super::refresh::Stale;
 use super::service::Members;
 use super::{MeshWorld, World};
@@ -104,7 +105,7 @@ pub(crate) struct Scope {
 /// The clients that at least one instance of a service may accept.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Callers {
-    access: Vec<Access>,
+    access: Vec<Arc<Access>>,
     /// The calling services that `access` may allow. Rules out most proxies without evaluating it.
     candidates: BTreeSet<String>,
     /// The services that other zones have published as callers.
@@ -261,16 +262,16 @@ impl MeshWorld {
         false
     }
 
-    pub(super) fn access(&self, service: &str, selection: &Selection) -> Access {
-        let cx = Context { mesh: &self.context, services: self };
-        selection.access(service, cx, &mut Report::default())
-    }
-
-    fn scoping_access(&self, service: &str, selection: &Selection) -> Access {
+    fn scoping_access(
+        &self,
+        service: &str,
+        selection: &Selection,
+        cache: &mut PermissionCache,
+    ) -> Arc<Access> {
         if is_used_for_scoping(selection) {
-            self.access(service, selection)
+            cache.access(self, service, selection)
         } else {
-            Access::allow_all()
+            Arc::new(Access::allow_all())
         }
     }
 
@@ -328,7 +329,7 @@ impl MeshWorld {
         (local + remote) * self.policies.inbound_count()
     }
 
-    fn compute_callers(&self, zone: &str, service: &str) -> Callers {
+    fn compute_callers(&self, zone: &str, service: &str, cache: &mut PermissionCache) -> Callers {
         let mut callers = Callers::default();
         if !self.is_strict() {
             return callers;
@@ -341,26 +342,28 @@ impl MeshWorld {
 
         let mut seen = HashSet::new();
         let mut published = HashSet::new();
-        for ((key, index), instance) in &members.instances {
-            let Some(dataplane) = self.dataplanes.get(key) else { continue };
-            let proxy = self.proxy(zone, key, dataplane);
-            let found = (self.policies.selector(&proxy).inbound(*index), &instance.tags);
-            if seen.contains(&found) {
+        for (id, instance) in &members.instances {
+            let Some(selection) = cache.select_local(self, zone, id) else { continue };
+            if !seen.insert((selection.clone(), &instance.tags)) {
                 continue;
             }
+
             // No zone has an empty name, so this omits the policies of all zones.
-            if found.0 != self.select_by_tags("", &instance.tags)
-                && published.insert(found.0.clone())
-            {
-                let access = self.scoping_access(service, &found.0);
+            let in_other_zones = self.select_by_tags("", &instance.tags);
+            if selection != in_other_zones && published.insert(selection.clone()) {
+                let access = self.scoping_access(service, &selection, cache);
                 let allowed = access.allowed().into_iter();
                 callers.published.extend(allowed.map(|set| self.calling_service(set.include)));
             }
-            selections.push(found.0.clone());
-            seen.insert(found);
+            selections.push(selection);
         }
         for remote in members.remotes.values() {
-            selections.extend(remote.sets.iter().map(|(tags, _)| self.select_by_tags("", tags)));
+            for (tags, _) in &remote.sets {
+                let Some(selection) = cache.select_remote(self, &remote.zone, tags) else {
+                    return Callers::everyone();
+                };
+                selections.push(selection);
+            }
             if callers.remote.len() > 2 * MAX_PUBLISHED_CALLERS {
                 callers.remote.insert(ANY_SERVICE.to_owned());
             } else {
@@ -374,12 +377,12 @@ impl MeshWorld {
         let mut distinct = HashSet::new();
         selections.retain(|selection| distinct.insert(selection.clone()));
         let of_instances =
-            selections.iter().map(|selection| self.scoping_access(service, selection));
+            selections.iter().map(|selection| self.scoping_access(service, selection, cache));
         let of_externals = externals.iter().map(|external| {
             if is_used_for_scoping(&external.selection) {
-                Access::clone(&external.access)
+                external.access.clone()
             } else {
-                Access::allow_all()
+                Arc::new(Access::allow_all())
             }
         });
         let mut matchers = 0;
@@ -449,8 +452,11 @@ impl World {
         }
 
         let mut changes = BTreeMap::<&Arc<str>, Vec<ServiceChange<'_>>>::new();
+        let mut caches = BTreeMap::<&str, PermissionCache>::new();
         for (mesh, service) in &services {
-            if let Some(before) = self.refresh_callers(mesh, service) {
+            if let Some(before) =
+                self.refresh_callers(mesh, service, caches.entry(mesh).or_default())
+            {
                 changes.entry(mesh).or_default().push(ServiceChange::Callers { service, before });
             }
         }
@@ -479,11 +485,16 @@ impl World {
     }
 
     /// Recomputes the callers of a service. If they changed, returns the previous value.
-    fn refresh_callers(&mut self, name: &str, service: &Arc<str>) -> Option<Replaced> {
+    fn refresh_callers(
+        &mut self,
+        name: &str,
+        service: &Arc<str>,
+        cache: &mut PermissionCache,
+    ) -> Option<Replaced> {
         let has_vip = vip::names(service).any(|host| self.held_vip(name, service, &host).is_some());
         let mesh = self.meshes.get_mut(name)?;
         let exists = mesh.services.contains_key(service) || has_vip && mesh.spec.is_some();
-        match exists.then(|| Arc::new(mesh.compute_callers(&self.zone, service))) {
+        match exists.then(|| Arc::new(mesh.compute_callers(&self.zone, service, cache))) {
             after if after.as_ref() == mesh.callers.get(service) => None,
             Some(after) => Some(mesh.callers.insert(service.clone(), after)),
             None => Some(mesh.callers.remove(service)),

@@ -275,3 +275,40 @@ fn large_policy_cannot_be_multiplied_by_inbounds() {
         (1..=128).map(|port| json!({"port": port, "tags": {"kuma.io/service": "web"}})).collect();
     assert_eq!(skipped(&configure([web, log("large", 8000), log("small", 10)])), ["large"]);
 }
+
+#[test]
+fn faults_cannot_be_multiplied_by_timeouts() {
+    let abort = json!({"http": [{"abort": {"httpStatus": 500, "percentage": 1}}]});
+    let fault = |number| json!({"targetRef": {"kind": "MeshService", "name": format!("c{number}")}, "default": abort});
+    let faults = policy(
+        "MeshFaultInjection",
+        "faults",
+        json!({"from": Value::from_iter((0..400).map(fault))}),
+    );
+
+    let id = |number| json!({"spiffeID": {"type": "Exact", "value": format!("spiffe://default/t{number}")}});
+    let rule = json!({"matches": Value::from_iter((0..32).map(id)), "default": {"http": {"requestTimeout": "1s"}}});
+    let timeouts = policy("MeshTimeout", "timeouts", json!({"rules": [rule]}));
+
+    assert_eq!(skipped(&configure([faults.clone()])), [""; 0]);
+    assert_eq!(skipped(&configure([faults, timeouts])), ["faults"]);
+}
+
+#[test]
+fn each_tag_of_a_permission_counts() {
+    let permission = |tags: usize| {
+        let item = |number: usize| {
+            let tags =
+                Value::from_iter((0..tags).map(|tag| (format!("t{tag}"), number.to_string())));
+            let action = ["Allow", "Deny"][number % 2];
+            json!({"targetRef": {"kind": "MeshSubset", "tags": tags}, "default": {"action": action}})
+        };
+        policy(
+            "MeshTrafficPermission",
+            "mixed",
+            json!({"from": Value::from_iter((0..100).map(item))}),
+        )
+    };
+    assert_eq!(skipped(&configure([permission(2)])), [""; 0]);
+    assert_eq!(skipped(&configure([permission(60)])), ["mixed"]);
+}

@@ -32,12 +32,17 @@ impl ProxyStream {
         self.is_over_quota = false;
         loop {
             let (configured, issue_errors) = self.configure(view);
-            match self.footprint.charge_config(&configured.config, self.proxy.reduction.as_ref()) {
-                Ok(()) => return Some((configured, issue_errors)),
-                Err(error) if self.proxy.reduction.is_none() => {
-                    self.proxy.reduction = Some(Reduction::new(error, &configured));
+            let reduction = self.proxy.reduction.as_ref();
+            let Err(error) = self.footprint.charge_config(&configured.config, reduction) else {
+                return Some((configured, issue_errors));
+            };
+
+            match &mut self.proxy.reduction {
+                None => self.proxy.reduction = Some(Reduction::new(error, &configured)),
+                Some(reduction) if !reduction.includes_inbounds => {
+                    reduction.includes_inbounds = true
                 }
-                Err(error) => {
+                Some(_) => {
                     self.reject(&configured, &error);
                     return None;
                 }

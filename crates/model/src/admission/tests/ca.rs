@@ -216,3 +216,16 @@ fn provided_ca_secrets_are_immutable() {
         assert_eq!(invalid(result.unwrap_err())[0].0, "name");
     }
 }
+
+#[test]
+fn role_cannot_accumulate_cas() {
+    let key = |number| ca_private_key_key("default", &format!("old-{number}"));
+    let secret = |key: Key| testing::secret(key.mesh(), key.name(), b"pem", Owner::Global, 1);
+    let snapshot = testing::snapshot((0..16).map(key).map(secret));
+    let mesh = testing::mesh("default").mtls("ca-1").document();
+
+    let principal = Principal::User(crate::Capabilities::ALL);
+    let as_role = Admission { principal, ..admission(&snapshot, &Role::Global) };
+    assert!(as_role.put(mesh.clone(), None).unwrap_err().to_string().contains("16 CAs"));
+    put(&snapshot, &Role::Global, mesh).unwrap();
+}
