@@ -24,6 +24,7 @@ mod tests;
 mod verify;
 
 use std::sync::Arc;
+use std::time::Duration;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use higuma_kds::batch::{Batch, MAX_VERDICTS};
@@ -90,15 +91,8 @@ impl ZoneRegistry {
         self.quorum_lost.notify_waiters();
     }
 
-    /// Delays a batch until its zone is within its rate of changes, and charges it. Meanwhile the zone
-    /// merges its further changes into one batch.
-    async fn throttle(&self, zone: &str, batch: &SyncBatch) {
-        let delay = self.throttle.delay(zone);
-        if !delay.is_zero() {
-            tracing::debug!(zone, ?delay, "delaying a zone that exceeds its rate of changes");
-            tokio::time::sleep(delay).await;
-        }
-
+    /// Charges a batch to its zone's rate of changes.
+    fn charge(&self, zone: &str, batch: &SyncBatch) {
         let cost = |resource: &Resource| match resource.audience {
             Audience::None => resource.size() / UNSHARED_DISCOUNT,
             _ => resource.size(),
@@ -161,7 +155,7 @@ impl Inbox for ZoneRegistry {
     async fn apply(&self, batch: Batch) -> Result<(), InboxError> {
         let zone = batch.zone().clone();
         let (received, rejected) = batch.into_received();
-        self.throttle(&zone, &received).await;
+        self.charge(&zone, &received);
         for verdict in rejected.iter().take(MAX_VERDICTS) {
             let (kind, name, reason) = (&verdict.r#type, &verdict.name, &verdict.reason);
             tracing::warn!(%zone, kind, name, reason, "rejected resource from zone");
@@ -212,6 +206,10 @@ impl Inbox for ZoneRegistry {
 
 #[tonic::async_trait]
 impl Zones for ZoneRegistry {
+    fn delay(&self, zone: &str) -> Duration {
+        self.throttle.delay(zone)
+    }
+
     async fn admit(&self, flow: Flow, hello: &Hello) -> Result<(), AdmissionError> {
         let denied = |reason: String| AdmissionError { zone: hello.zone.clone(), reason };
         let key = Key::new(Kind::Zone, "", &hello.zone);

@@ -17,7 +17,6 @@ use higuma_store::NodeId;
 use higuma_store::ProbedCluster;
 use prost::bytes::Bytes;
 use serde::de::DeserializeOwned;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use crate::leader::global::GlobalSync;
@@ -255,7 +254,7 @@ fn retained(zone: &Zone) -> RetainedResources {
 /// Answers a query about the proxies or the resources on the blocking pool.
 async fn evaluate(zone: &Arc<Zone>, query: &Query) -> Reply {
     let (zone, query) = (zone.clone(), query.clone());
-    let evaluation = spawn_blocking(move || {
+    let evaluation = higuma_rest::run_limited(move || {
         let view = zone.views.borrow().clone();
         Ok(match &query {
             Query::Trace(call) => {

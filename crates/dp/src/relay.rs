@@ -348,10 +348,13 @@ impl Relay<'_> {
         }
     }
 
-    /// Removes Envoy's inbound listeners, which closes their connections after the drain time. A revoked
+    /// Removes the listeners that enforce permissions, which closes their connections after the drain time. A revoked
     /// proxy receives no more permissions, so it would keep serving callers that are denied later.
     async fn close_inbounds(&self, mut envoy: Downstream) -> Result<(), CloseReason> {
         const NONCE: &str = "revoked";
+        /// Marks the version of an outbound listener that enforces the permissions of an external service.
+        const EXTERNAL_SERVERS: &str = r#""external":["#;
+
         loop {
             let request = wire::Request::decode(self.receive(&mut envoy.requests).await?)?;
             if request.type_url != accepted::LISTENER {
@@ -361,8 +364,12 @@ impl Relay<'_> {
                 return Ok(());
             }
 
-            let names = request.initial_versions.into_keys();
-            let removed: Vec<_> = names.filter(|name| name.starts_with("inbound:")).collect();
+            let mut removed = Vec::new();
+            for (name, version) in request.initial_versions {
+                if name.starts_with("inbound:") || version.contains(EXTERNAL_SERVERS) {
+                    removed.push(name);
+                }
+            }
             if removed.is_empty() {
                 return Ok(());
             }

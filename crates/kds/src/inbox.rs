@@ -1,6 +1,7 @@
 //! Traits that a control plane implements to use KDS.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use higuma_model::{ClusterId, Quotas, Resource, Snapshot, Timestamp, ZoneRevocations};
 
@@ -73,6 +74,11 @@ pub trait Zones: Inbox {
     /// Checks that a connected zone is still admitted in `state`. An error closes its streams.
     /// Called on every change, so it must be cheap.
     fn check_admitted(&self, hello: &Hello, state: &Snapshot) -> Result<(), AdmissionError>;
+
+    /// Returns the time until a zone is within its rate of changes. Meanwhile it merges its further changes.
+    fn delay(&self, _zone: &str) -> Duration {
+        Duration::ZERO
+    }
 
     /// Handles a stream event. Called from the stream's task, so it must not block.
     fn observe(&self, event: ZoneEvent);

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use crate::{Lab, Network, lock};
-use queue::PacketQueue;
+use queue::{Bursts, PacketQueue};
 
 /// The properties of one direction of a link. The default is a link without emulation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -76,6 +76,7 @@ impl Lab {
 pub(crate) struct InboundLinks {
     by_source: HashMap<Ipv4Addr, Link>,
     queue: Option<PacketQueue>,
+    bursts: Bursts,
     /// Numbers are not reused, because child processes inherit a queue's socket and keep it bound.
     queue_number: u16,
 }
@@ -85,9 +86,15 @@ impl InboundLinks {
     fn apply(&mut self, network: &Network) -> Result<()> {
         self.by_source.retain(|_, link| *link != Link::default());
 
+        let is_narrow = self.by_source.values().any(|link| link.bits_per_second.is_some());
+        let bursts = if is_narrow { Bursts::Segmented } else { Bursts::Whole };
+        // It must serve until the rules have changed.
+        let _replaced = self.queue.take_if(|_| bursts != self.bursts);
+        self.bursts = bursts;
+
         if self.queue.is_none() && !self.by_source.is_empty() {
             self.queue_number = self.queue_number.wrapping_add(1);
-            self.queue = Some(PacketQueue::start(network, self.queue_number)?);
+            self.queue = Some(PacketQueue::start(network, self.queue_number, bursts)?);
         }
         if let Some(queue) = &self.queue {
             queue.set_links(self.by_source.clone());

@@ -327,11 +327,16 @@ fn block(holder: &str) -> Option<u8> {
     })
 }
 
-/// Returns the first free address, probing linearly from the hostname's hash.
+/// Returns the first free address, probing from the hostname's hash.
 fn free_address(hostname: &str, block: Option<u8>, used: &BTreeSet<Ipv4Addr>) -> Ipv4Addr {
+    /// Anyone can find names with adjacent hashes, so a longer search continues with other hashes.
+    const LINEAR_PROBES: u64 = 16;
+
     let first = fnv1a(hostname.bytes()) % ADDRESS_COUNT;
-    (0..ADDRESS_COUNT)
-        .map(|step| address((first + step) % ADDRESS_COUNT))
+    let rehash = |attempt: u64| fnv1a(attempt.to_le_bytes().into_iter().chain(hostname.bytes()));
+    (first..first + LINEAR_PROBES)
+        .chain((0..ADDRESS_COUNT).map(rehash))
+        .map(|index| address(index % ADDRESS_COUNT))
         .map(|address| {
             let [first, second, third, fourth] = address.octets();
             Ipv4Addr::new(block.unwrap_or(first), second, third, fourth)

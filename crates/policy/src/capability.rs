@@ -18,6 +18,8 @@ use crate::violation::path;
 /// The header with which a zone confirms, on an ADS stream, that it leaves out what the host refuses.
 pub const CAPABILITIES_HEADER: &str = "higuma-capabilities";
 
+pub(crate) const DEFAULT_METRICS_PORT: u16 = 5670;
+
 /// Files that every policy may log to, because writing to them changes nothing on the host.
 const STANDARD_STREAMS: [&str; 3] = ["/dev/stdout", "/dev/stderr", "/dev/null"];
 
@@ -162,6 +164,8 @@ pub enum FieldType {
     Collector,
     /// A port of the proxy's own host.
     LocalPort,
+    /// The same, but the default port for metrics needs no capability.
+    MetricsPort,
     File,
     /// Text with Envoy's command operators.
     LogFormat,
@@ -202,7 +206,8 @@ impl FieldType {
                 Some(Capability::LocalAddresses)
             }
             Self::Address | Self::Collector => Some(Capability::Addresses),
-            Self::LocalPort => Some(Capability::LocalAddresses),
+            Self::MetricsPort if *value == DEFAULT_METRICS_PORT => None,
+            Self::LocalPort | Self::MetricsPort => Some(Capability::LocalAddresses),
             Self::File => any_text(value, &is_host_file).then_some(Capability::Files),
             Self::LogFormat => any_text(value, &format_accesses_host).then_some(Capability::Files),
             Self::Code => Some(Capability::Code),

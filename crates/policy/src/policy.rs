@@ -276,6 +276,7 @@ impl Policy {
 
     /// Returns whether the policy may configure the proxy or one of its inbounds.
     pub fn selects(&self, proxy: &Proxy<'_>) -> bool {
+        higuma_meter::charge(1);
         match self.kind.shape {
             Shape::TargetRef { .. } | Shape::Proxy { .. } => {
                 self.reaches(proxy) && self.top.selects(proxy, self.namespace())
@@ -296,6 +297,27 @@ impl Policy {
     /// Returns whether the policy selects MeshExternalServices. They belong to no namespace.
     pub fn selects_external(&self) -> bool {
         self.top.kind == TargetKind::MeshExternalService && self.role == PolicyRole::System
+    }
+
+    /// For a permission of a namespace, returns the name of the service that it protects.
+    pub fn namespaced_permission_target(&self) -> Option<&str> {
+        let is_namespaced = self.kind.fail_closed.is_some() && self.role != PolicyRole::System;
+        let is_service =
+            matches!(self.top.kind, TargetKind::MeshService | TargetKind::MeshServiceSubset);
+        self.top.name.as_deref().filter(|_| is_namespaced && is_service)
+    }
+
+    /// Returns whether any field of its inbound or outbound configurations has the value `text`.
+    pub fn has_value(&self, text: &str) -> bool {
+        fn contains(conf: &Value, text: &str) -> bool {
+            higuma_meter::charge(1);
+            match conf {
+                Value::Array(items) => items.iter().any(|item| contains(item, text)),
+                Value::Object(fields) => fields.values().any(|field| contains(field, text)),
+                other => other == text,
+            }
+        }
+        self.to.iter().chain(&self.inbound).any(|item| contains(&item.conf, text))
     }
 
     /// Returns whether the policy can distinguish proxies that differ only in their names.

@@ -17,6 +17,7 @@ pub struct TagSelector {
 
 impl TagSelector {
     pub fn matches(&self, tags: &Tags) -> bool {
+        higuma_meter::charge(1 + self.tags.len());
         self.tags.iter().all(|(key, expected)| {
             tags.get(key).is_some_and(|value| expected == "*" || expected == value)
         })
@@ -24,6 +25,7 @@ impl TagSelector {
 
     /// Returns whether the selector matches a destination, whose only tag is its service.
     pub(crate) fn matches_service(&self, service: &str) -> bool {
+        higuma_meter::charge(1);
         self.tags
             .iter()
             .all(|(key, value)| key == SERVICE_TAG && (value == "*" || value == service))

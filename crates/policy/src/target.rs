@@ -163,6 +163,7 @@ impl<'a> Named<'a> {
 
     /// The display name is derived from the name, because only a synced copy stores the label.
     pub(crate) fn has_labels(self, required: &Tags) -> bool {
+        higuma_meter::charge(required.len());
         required.iter().all(|(key, value)| match key.as_str() {
             DISPLAY_NAME_LABEL => value == self.name || value == self.short_name(),
             _ => self.labels.get(key) == Some(value),
@@ -294,6 +295,7 @@ impl TargetRef {
         inbound: &Inbound<'_>,
         namespace: Option<&str>,
     ) -> bool {
+        higuma_meter::charge(1 + self.tags.as_ref().map_or(0, |tags| tags.len()));
         let has_tags =
             || self.tags.iter().flatten().all(|(key, value)| inbound.tags.get(key) == Some(value));
         match self.kind {

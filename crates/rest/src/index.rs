@@ -7,10 +7,10 @@ use higuma_model::{Owner, Resource, Snapshot};
 use higuma_xds::ZoneIndex;
 use http::StatusCode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::spawn_blocking;
 
 use crate::api::Api;
 use crate::error::ApiError;
+use crate::limited::{EvaluationError, run_limited};
 
 /// Maximum number of concurrent evaluations for administrators. Each may scan a whole mesh on a thread of its own.
 pub(crate) const MAX_EVALUATIONS: usize = 2;
@@ -71,12 +71,18 @@ pub(crate) async fn evaluate<T: Send + 'static>(
     task: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, ApiError> {
     let permit = thread(api, &api.slots.evaluations).await;
-    let task = spawn_blocking(move || {
+    let task = run_limited(move || {
         let _permit = permit;
         task()
     });
-    task.await
-        .map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, TITLE, error.to_string()))
+    task.await.map_err(|error| {
+        let status = match error {
+            // A client would repeat a server error at the other nodes.
+            EvaluationError::Interrupted(_) => StatusCode::CONFLICT,
+            EvaluationError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        ApiError::new(status, TITLE, error.to_string())
+    })
 }
 
 /// Like [`evaluate`], with the index of one zone.

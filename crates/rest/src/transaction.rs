@@ -306,10 +306,10 @@ impl Plan {
         let is_put = |op: &&RequestOp| matches!(op.change, Change::Put { .. });
         let put: Vec<Key> = request.ops.iter().filter(is_put).map(|op| op.key.clone()).collect();
         let thread = crate::index::thread(api, &api.slots.analyses);
-        let task = analysis::run(thread, move |abandoned| {
+        let task = analysis::run(thread, move || {
             [
                 change_warnings(&before, &self.after, &put),
-                higuma_xds::disruptions(&before, &self.after, || abandoned.is_cancelled()),
+                higuma_xds::disruptions(&before, &self.after),
             ]
             .concat()
         });

@@ -182,6 +182,12 @@ impl TokenKind {
         let keys: Vec<_> =
             keys.into_iter().filter_map(|id| Some((trust.public_key(self, &id)?, id))).collect();
         if keys.is_empty() {
+            // A proxy stops serving only if it is revoked, which must be possible after its key is deleted.
+            if let Some(unverified) = key::decode_json::<C>(claims)
+                && self.revoked(trust.snapshot).any(|id| id == unverified.validity().jti)
+            {
+                return Err(TokenError::Revoked);
+            }
             return Err(TokenError::UnknownKey(kid.chars().take(32).collect()));
         }
         let signature = key::decode_part(signature).ok_or(malformed)?;

@@ -27,6 +27,7 @@ impl<T> WeakSet<T> {
         is_match: impl Fn(&T) -> bool,
         build: impl FnOnce() -> T,
     ) -> Arc<T> {
+        higuma_meter::checkpoint();
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
         let find = |buckets: &Buckets<T>| {
             buckets
@@ -86,6 +87,7 @@ pub(crate) struct Slot<T> {
 
 impl<T> Slot<T> {
     fn new(plan: T) -> Self {
+        higuma_meter::checkpoint();
         Self { plan, encoded: OnceLock::new() }
     }
 }

@@ -125,6 +125,7 @@ impl Encoded {
     }
 
     pub(crate) fn with_version(mut any: Any, version: String, refs: References) -> Arc<Self> {
+        higuma_meter::checkpoint();
         let shared = split_listener(&mut any);
         Arc::new(Self { head: any, shared, version, refs, variants: Variants::default() })
     }

@@ -31,12 +31,8 @@ struct Findings {
 
 /// Returns warnings about connections that may still be permitted but are closed when the global or
 /// zone state changes from `before` to `after`, one line per mesh and cause. Also warns about policies
-/// that are then skipped or overridden. Stops early, with an incomplete result, once `is_canceled`.
-pub fn disruptions(
-    before: &Snapshot,
-    after: &Snapshot,
-    is_canceled: impl Fn() -> bool,
-) -> Vec<String> {
+/// that are then skipped or overridden.
+pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
     let zones = after.of_kind(Kind::Dataplane).filter_map(|proxy| match &proxy.owner {
         Owner::Zone(zone) => Some(zone),
         Owner::Global => None,
@@ -53,7 +49,7 @@ pub fn disruptions(
         let [before, after] =
             [before, after].map(|state| visible(state, zone, state.iter().filter(is_relevant)));
         let delta = after.since(&before);
-        if delta.keys().next().is_none() || is_canceled() {
+        if delta.keys().next().is_none() {
             continue;
         }
         let mut old = World::new(zone, Loopback::Allowed, &before);
@@ -67,7 +63,7 @@ pub fn disruptions(
         for proxy in
             after.of_kind(Kind::Dataplane).filter(|proxy| is_affected(&affected, &proxy.key))
         {
-            if compared < MAX_LISTENERS && !is_canceled() {
+            if compared < MAX_LISTENERS {
                 // Proxies without outbounds call by host name. Of equal ones, one stands for all.
                 let by_name = changes_outbounds
                     && selectable(&new, proxy).is_some_and(|id| callers.insert(id));
@@ -154,6 +150,9 @@ fn warning(mesh: &str, cause: CloseReason, services: &BTreeSet<String>) -> Strin
     let cause = match cause {
         CloseReason::AccessRevoked => {
             "it permits fewer callers, and Envoy can only disconnect all callers together"
+        }
+        CloseReason::ExternalServerRemoved => {
+            "some callers no longer reach an external server through it"
         }
         CloseReason::MtlsToggled => "it turns mTLS on or off",
         CloseReason::ListenerReplaced => {

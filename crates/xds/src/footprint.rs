@@ -10,7 +10,7 @@ use higuma_model::{Account, Metric, QuotaScope, quota_remedy};
 
 use crate::config::{Config, Encoded, ResourceType, ResourceUpdate};
 use crate::world::World;
-use crate::{ProxyConfig, envoy};
+use crate::{ProxyConfig, Reduction, envoy};
 
 /// Without policies, no resource is this large.
 const MIN_CHARGED_BYTES: usize = 8 << 10;
@@ -26,36 +26,20 @@ const SKIPPED_SHARE_DIVISOR: usize = 4;
 
 type LargeResources = BTreeMap<(ResourceType, Arc<str>), Arc<Encoded>>;
 
-/// The policies that a sidecar does without, because its full configuration did not fit.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reduction {
-    pub(crate) reason: FootprintExceeded,
-    /// The accounts whose producer policies or large policies are skipped.
-    pub(crate) accounts: Vec<Account>,
-    /// Whether inbound policies are skipped too. That is the last resort, because a producer can cause a reduction.
-    pub includes_inbounds: bool,
-}
-
-impl Reduction {
-    /// Selects the accounts that add the most to a configuration.
-    pub fn new(reason: FootprintExceeded, full: &ProxyConfig) -> Self {
-        let mut by_account = BTreeMap::<&Account, Holdings>::new();
-        for bound in &full.dependencies.state.outbounds {
-            let resources = large_resources(&envoy::outbound(bound));
-            for account in bound.outbound.costs.accounts() {
-                by_account.entry(account).or_default().add(&resources);
-            }
-        }
-
-        let mut total = Holdings::default();
-        total.add(&large_resources(&full.config));
-        by_account.retain(|_, own| own.bytes * SKIPPED_SHARE_DIVISOR >= total.bytes);
-        Self {
-            reason,
-            accounts: by_account.into_keys().cloned().collect(),
-            includes_inbounds: false,
+/// Returns the accounts whose policies add the most to a configuration.
+pub(crate) fn largest_accounts(full: &ProxyConfig) -> Vec<Account> {
+    let mut by_account = BTreeMap::<&Account, Holdings>::new();
+    for bound in &full.dependencies.state.outbounds {
+        let resources = large_resources(&envoy::outbound(bound));
+        for account in bound.outbound.costs.accounts() {
+            by_account.entry(account).or_default().add(&resources);
         }
     }
+
+    let mut total = Holdings::default();
+    total.add(&large_resources(&full.config));
+    by_account.retain(|_, own| own.bytes * SKIPPED_SHARE_DIVISOR >= total.bytes);
+    by_account.into_keys().cloned().collect()
 }
 
 /// A configuration that an account has no room for.

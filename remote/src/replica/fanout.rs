@@ -13,6 +13,10 @@ use higuma_xds::{
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+/// If more services of a mesh change at once, the proxies that depend on all of them are replanned, instead of
+/// each getting a copy of the list.
+const MAX_LISTED_SERVICES: usize = 256;
+
 /// Pending work of a stream.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Work {
@@ -191,14 +195,24 @@ impl Fanout {
         announce: impl FnOnce(&HashSet<&Key>),
     ) {
         let subscribers = self.subscribers();
-        let plan = subscribers.to_plan(affected);
+        let mut plan = subscribers.to_plan(affected);
+
+        let mut large_changes = HashMap::<&str, usize>::new();
+        for (mesh, _) in affected.endpoints.iter().chain(&affected.outbounds) {
+            *large_changes.entry(mesh).or_default() += 1;
+        }
+        large_changes.retain(|_, services| *services > MAX_LISTED_SERVICES);
+        plan.extend(large_changes.keys().filter_map(|mesh| subscribers.names.get(*mesh)).flatten());
+
         // The services whose endpoints changed, and those whose outbound policies did.
         let mut updates = HashMap::<&Key, [Vec<&ServiceKey>; 2]>::new();
         for (index, services) in [&affected.endpoints, &affected.outbounds].into_iter().enumerate()
         {
             for service in services {
                 let clients = subscribers.clients(service);
-                let names = subscribers.names.get(&service.0).into_iter().flatten();
+                let is_listed = !large_changes.contains_key(&*service.0);
+                let names =
+                    subscribers.names.get(&service.0).filter(|_| is_listed).into_iter().flatten();
                 let others = match index {
                     0 => Some(&subscribers.ingresses),
                     _ => subscribers.by_mesh.get(&service.0).filter(|_| *service.1 == *ANY_SERVICE),
@@ -236,7 +250,9 @@ impl Subscribers {
         plan.extend(affected.vip_meshes.iter().filter_map(|mesh| self.names.get(mesh)).flatten());
         for service in &affected.services {
             plan.extend(self.clients(service));
-            plan.extend(self.names.get(&service.0).into_iter().flatten());
+        }
+        for mesh in BTreeSet::from_iter(affected.services.iter().map(|(mesh, _)| mesh)) {
+            plan.extend(self.names.get(mesh).into_iter().flatten());
         }
         if affected.ingresses || !affected.services.is_empty() || !affected.meshes.is_empty() {
             plan.extend(&self.ingresses);

@@ -15,6 +15,7 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 };
 use higuma_api::progress::Laggard;
 use higuma_kds::inbox::Skipped;
+use higuma_meter::{Interrupted, Limits};
 use higuma_model::{Key, Kind, Rejection};
 use higuma_xds::{Dependencies, Footprint, PlanState, Proxy, Session, Versions, unwritable_log};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
@@ -32,6 +33,7 @@ use crate::replica::pods;
 use crate::replica::verified::{VerifiedProxy, VerifyError};
 use crate::view::View;
 use crate::zone::{PARTITIONED, Zone, now, random};
+use quota::Attempt;
 
 /// Maximum faults kept per proxy. The first few are enough to diagnose it.
 const MAX_FAULTS: usize = 8;
@@ -282,32 +284,32 @@ impl ProxyStream {
         let is_active =
             self.registration == Registration::Registered && self.connection.is_current();
         if !is_active || self.is_over_quota {
-            return self.in_turn(Self::generate).await;
+            return self.generate().await;
         }
         let view = self.zone.views.borrow().clone();
-        let update = |stream: &mut Self| work.updates(&view.world, &stream.proxy, &mut stream.plan);
-        let updates =
-            if work.evaluates_policies() { self.in_turn(update).await } else { update(self) };
+        let updates = if work.evaluates_policies() {
+            let owner = self.plan_owner();
+            let update = |limits: Limits| {
+                limits.run(|| work.updates(&view.world, &self.proxy, &mut self.plan))
+            };
+            self.zone.limits.planners.run_ordinary(&owner, update).await.ok().flatten()
+        } else {
+            work.updates(&view.world, &self.proxy, &mut self.plan)
+        };
+        drop(view);
+
         match updates {
             Some(updates) if self.footprint.charge_updates(&updates).is_ok() => {
                 self.out.extend(self.session.on_update(updates, work.until));
                 self.record_acks();
             }
-            _ => self.in_turn(Self::generate).await,
+            _ => self.generate().await,
         }
     }
 
-    /// Evaluates policies in a turn of the proxy's owner: the namespace or service of its credential.
-    async fn in_turn<T>(&mut self, evaluate: impl FnOnce(&mut Self) -> T) -> T {
-        let owner = self.inbound.caller().client.clone();
-        let key = self.proxy.key.clone();
-        let zone = self.zone.clone();
-        zone.limits.planners.run(key.mesh(), &owner, || evaluate(self)).await
-    }
-
-    /// Generates the proxy's configuration. A proxy that is leaving or was deleted keeps its last
+    /// Generates and sends the proxy's configuration. A proxy that is leaving or was deleted keeps its last
     /// configuration until its stream closes.
-    fn generate(&mut self) {
+    fn try_generate(&mut self, limits: Limits) -> Result<Attempt, Interrupted> {
         self.needs_plan = false;
         let view = self.zone.views.borrow().clone();
         // A replacement with the same name connected while this proxy drains.
@@ -320,13 +322,20 @@ impl ProxyStream {
                 self.registration = Registration::Removed;
                 self.zone.acks.remove(self.connection.key(), self.connection.stream());
             }
-            return;
+            return Ok(Attempt::Finished);
         }
         self.registration = Registration::Registered;
         // A pod's identity changes with its Services and labels.
         self.verified = self.connection.verified().unwrap_or_else(|| self.verified.clone());
         self.zone.metrics.planned();
-        let Some((configured, issue_errors)) = self.configure_within_quota(&view) else { return };
+
+        let (configured, issue_errors) = limits.run(|| self.configure(&view))?;
+        if let Err(error) =
+            self.footprint.charge_config(&configured.config, self.proxy.reduction.as_ref())
+        {
+            return Ok(self.reduce(error.to_string(), Some(&configured)));
+        }
+
         self.skipped =
             skipped::describe(&self.zone.role, &view.snapshot, &configured.problems).into();
         let problems = configured.problems.iter().map(ToString::to_string);
@@ -339,6 +348,7 @@ impl ProxyStream {
         self.update_interest(&view, configured.dependencies);
         self.out.extend(self.session.on_config(configured.config, view.world.versions()));
         self.record_acks();
+        Ok(Attempt::Finished)
     }
 
     /// Subscribes to the configuration's dependencies, and replans if any changed before the

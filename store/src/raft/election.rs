@@ -35,9 +35,16 @@ pub(crate) struct Elections {
 #[derive(Default)]
 struct Events {
     last_heartbeat: Option<Instant>,
+    last_progress: Option<Progress>,
     /// The start of the first campaign since the last heartbeat.
     first_campaign: Option<Instant>,
     transfer: Option<Transfer>,
+}
+
+/// The arrival of a part of an append.
+struct Progress {
+    sender: NodeId,
+    time: Instant,
 }
 
 /// A leadership transfer that this node has started.
@@ -89,6 +96,10 @@ impl Elections {
         let mut events = lock(&self.events);
         events.last_heartbeat = Some(Instant::now());
         events.first_campaign = None;
+    }
+
+    pub(super) fn record_progress(&self, sender: NodeId) {
+        lock(&self.events).last_progress = Some(Progress { sender, time: Instant::now() });
     }
 
     /// Returns whether this node has campaigned since the last heartbeat.
@@ -257,8 +268,15 @@ impl Elections {
         });
         let mut state = read.await?;
 
-        if let Some(heartbeat) = lock(&self.events).last_heartbeat {
+        let events = lock(&self.events);
+        if let Some(heartbeat) = events.last_heartbeat {
             state.silence = state.silence.min(heartbeat.elapsed());
+        }
+        if let Some(progress) = &events.last_progress
+            && state.vote.committed
+            && state.vote.leader_id.voted_for == progress.sender
+        {
+            state.silence = state.silence.min(progress.time.elapsed());
         }
         Ok(state)
     }

@@ -7,6 +7,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::server::TcpIncoming;
 
 use super::network::{MAX_MESSAGE_BYTES, PING_INTERVAL, PING_TIMEOUT};
+use super::progress::ReportProgress;
 use super::revocation::Revocations;
 use super::service::Service;
 use super::tls::PeerAuthn;
@@ -33,10 +34,11 @@ pub(crate) fn serve(
 /// Returns the routes of the peer service.
 pub(crate) fn routes(service: Service, names: Option<MemberNames>) -> Routes {
     let authn = PeerAuthn { node: service.node, names };
-    let service = RaftServer::new(service)
+    let raft_node = service.raft_node.clone();
+    let inner = RaftServer::new(service)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    Routes::new(InterceptedService::new(service, authn))
+    Routes::new(InterceptedService::new(ReportProgress { inner, raft_node }, authn))
 }
 
 /// Serves without TLS, for peers on the same host.

@@ -21,6 +21,7 @@ pub(crate) mod membership;
 pub(crate) mod network;
 pub(crate) mod node;
 mod pipeline;
+mod progress;
 mod proposals;
 pub(crate) mod read_index;
 mod reconfig;

@@ -120,6 +120,10 @@ impl Client {
         if let Some(token) = &trust.token {
             Token::require_secure_transport(&servers)?;
             http = http.default_headers([(AUTHORIZATION, token.header())].into_iter().collect());
+        } else {
+            // The local administrator's token must go to the process that listens after it was read. An
+            // earlier connection may lead to another user, who had the port during a restart.
+            http = http.pool_max_idle_per_host(0);
         }
         if let Some(file) = &trust.ca_file {
             http = http.tls_certs_only(trust::certificates(file)?);

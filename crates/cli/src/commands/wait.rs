@@ -5,7 +5,7 @@ mod status;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use higuma_api::progress::SkippedResource;
+use higuma_api::progress::{Notice, Notices, SkippedResource};
 use higuma_model::{Key, Kind, printable_lines};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::{Map, Value, json};
@@ -213,8 +213,19 @@ async fn poll_until_settled(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let statuses = last_seen.ok_or_else(|| unconfirmed(version, &last_error))?;
-    Ok(WaitResult { target, version, statuses, elapsed: started.elapsed() })
+    let mut statuses = last_seen.ok_or_else(|| unconfirmed(version, &last_error))?;
+    let elapsed = started.elapsed();
+
+    if target == WaitTarget::Proxies {
+        let notices = tokio::time::timeout_at(started + timeout, fetch_notices(client)).await;
+        tracker.add_rejected(&notices.ok().flatten().unwrap_or_default(), &mut statuses);
+    }
+    Ok(WaitResult { target, version, statuses, elapsed })
+}
+
+async fn fetch_notices(client: &Client) -> Option<Vec<Notice>> {
+    let body = client.send(&Request::get(&["_credentials"])).await.ok()?.body;
+    Some(serde_json::from_value::<Notices>(body).ok()?.items)
 }
 
 /// Returns the failure for a committed change whose propagation status is unavailable.

@@ -154,6 +154,14 @@ impl ToGlobalStream {
         let Some(response) = response else { return Ok(false) };
 
         let mut writer = self.global.writers.turn(&self.guard.hello.zone).await;
+        let delay = self.global.zones.delay(&self.guard.hello.zone);
+        if !delay.is_zero() {
+            tracing::debug!(zone = %self.guard.hello.zone, ?delay, "delaying a zone that exceeds its rate of changes");
+            tokio::time::sleep(delay).await;
+        }
+
+        // The zone may have been revoked while it waited.
+        self.global.check_admitted(&self.guard.hello)?;
         let local = self.global.snapshots.borrow().clone();
         self.receiver.set_admission_context(self.global.zones.admission_context());
 

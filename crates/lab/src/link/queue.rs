@@ -22,18 +22,27 @@ const IPV4_HEADER_BYTES: u16 = 20;
 
 type LinksBySource = HashMap<Ipv4Addr, Link>;
 
+/// How a queue receives the bursts of up to 64 KiB that TCP sends with segmentation offload (GSO).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Bursts {
+    /// On a fast link, segments would overflow the socket's buffer, which holds about 200 packets.
+    #[default]
+    Whole,
+    /// A whole burst would exceed the buffer of a narrow link, which would then drop even heartbeats.
+    Segmented,
+}
+
 /// A handle to the thread that serves one NFQUEUE. Dropping it releases all packets.
 #[derive(Debug)]
 pub(super) struct PacketQueue(watch::Sender<LinksBySource>);
 
 impl PacketQueue {
-    pub(super) fn start(network: &Network, number: u16) -> Result<Self> {
+    pub(super) fn start(network: &Network, number: u16, bursts: Bursts) -> Result<Self> {
         let mut queue = network.enter(Queue::open).context("failed to open an NFQUEUE socket")?;
         queue.bind(number).context("failed to bind the NFQUEUE socket")?;
         queue.set_queue_max_len(number, MAX_QUEUED_PACKETS)?;
         queue.set_copy_range(number, IPV4_HEADER_BYTES)?;
-        // Segmenting a burst would overflow the socket's buffer, which holds about 200 packets.
-        queue.set_recv_gso(number, true)?;
+        queue.set_recv_gso(number, bursts == Bursts::Whole)?;
         queue.set_nonblocking(true);
 
         let (sender, links) = watch::channel(LinksBySource::new());

@@ -96,12 +96,14 @@ pub enum Metric {
     /// Bytes of the Envoy resources that a replica holds for all sidecars of an owner. It is enforced when
     /// they are configured.
     Configuration,
+    /// Bytes that a replica allocates while it generates the configuration of one sidecar.
+    Planning,
     /// Changes per minute, counting one more for each 32 KiB. Further changes are delayed.
     Changes,
 }
 
 impl Metric {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Storage,
         Self::Policies,
         Self::Shared,
@@ -115,6 +117,7 @@ impl Metric {
         Self::ProxyMemory,
         Self::Patches,
         Self::Configuration,
+        Self::Planning,
         Self::Changes,
     ];
 
@@ -133,6 +136,7 @@ impl Metric {
             Self::ProxyMemory => "proxy-memory",
             Self::Patches => "patches",
             Self::Configuration => "configuration",
+            Self::Planning => "planning",
             Self::Changes => "changes",
         }
     }
@@ -146,6 +150,7 @@ impl Metric {
                 | Self::ProxyMemory
                 | Self::Patches
                 | Self::Configuration
+                | Self::Planning
         )
     }
 
@@ -174,7 +179,7 @@ const fn default_limit(scope: QuotaScope, metric: Metric, total: u64) -> Option<
         (QuotaScope::Mesh, Metric::ProxyMemory) => 512 * MIB,
         // About ten patches that each change a thousand clusters or listeners.
         (QuotaScope::Mesh, Metric::Patches) => 32 * MIB,
-        (QuotaScope::Mesh, Metric::Configuration) => 512 * MIB,
+        (QuotaScope::Mesh, Metric::Configuration | Metric::Planning) => 512 * MIB,
 
         (QuotaScope::Zone, Metric::Storage) => total / 2,
         (QuotaScope::Zone, Metric::Policies | Metric::Shared | Metric::ProxyMemory) => 16 * MIB,

@@ -122,7 +122,9 @@ pub(super) const METRICS_BACKEND: Shape = Message(&[
 ]);
 
 const PROMETHEUS: &[Field] = &[
-    field(1, "port", Port).doc("The port of the endpoint. Defaults to 5670."),
+    field(1, "port", Port)
+        .names(FieldType::MetricsPort)
+        .doc("The port of the endpoint. Defaults to 5670."),
     field(2, "path", Text).doc("The path of the endpoint. Defaults to /metrics."),
     field(3, "tags", TAGS)
         .doc("The tags by which permissions select the endpoint. Only a Mesh can set them."),

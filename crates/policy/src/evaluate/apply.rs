@@ -125,6 +125,7 @@ impl<'a> Evaluation<'a> {
     /// Charges work to the owner of a policy. Returns false, and reports the policy, if that owner has
     /// none left. Permissions have their own limit, which fails closed.
     pub(super) fn charge(&mut self, policy: &'a Policy, steps: usize) -> bool {
+        higuma_meter::charge(steps * higuma_meter::STEPS_PER_VALUE);
         if policy.kind.fail_closed.is_some() {
             return true;
         }

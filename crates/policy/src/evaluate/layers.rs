@@ -15,6 +15,7 @@ pub(super) fn is_for_service(
     service: &str,
     cx: Context<'_>,
 ) -> bool {
+    higuma_meter::charge(1);
     let is_in = |namespace: &str| cx.services.runs_in(service, namespace, None);
     match (item.target.kind, cx.services.port(service)) {
         (TargetKind::Mesh, _) => policy.top.kind != TargetKind::MeshHTTPRoute,

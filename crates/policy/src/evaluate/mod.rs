@@ -14,7 +14,7 @@ mod tests;
 mod work;
 
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use policies::Policies;
@@ -27,7 +27,7 @@ use crate::kinds::{Logging, MeshTracing};
 use crate::plan::{
     Access, Client, ClusterSettings, Collector, InboundPlan, OutboundPlan, ProxySettings, RetryRule,
 };
-use crate::policy::{Item, Order, Policy, UNCHARGED_BYTES};
+use crate::policy::{Item, Order, Policy, PolicyName, UNCHARGED_BYTES};
 use crate::role::PolicyRole;
 use crate::schema::regex;
 use crate::services::{ServiceId, ServicePort, ServiceRef};
@@ -37,7 +37,7 @@ use apply::{Evaluation, RouteContext};
 use layers::{RuleIndex, by_client, is_for_service, route_layers, service_layers, targets_routes};
 use work::{COMPARISONS_PER_STEP, Work};
 
-/// The most that the routes, or the rate limits, of all inbounds of one proxy may take.
+/// The most that the routes, or the rate limits, of one inbound may take.
 const MAX_CLIENT_MATCHERS: usize = 1 << 17;
 
 /// The most that the permissions of one inbound may take, which is about 2,500 callers.
@@ -153,6 +153,39 @@ impl Selection {
         cx: Context<'_>,
         report: &mut Report,
     ) -> InboundPlan {
+        let initial_report = report.clone();
+        let mut selection = self.clone();
+        let mut skipped = BTreeSet::new();
+
+        let plan = loop {
+            let plan = selection.apply_to_inbound(service, protocol, cx, report);
+            let excess = selection.excess_policies(&plan);
+            if excess.is_empty() {
+                break plan;
+            }
+
+            skipped.extend(excess);
+            selection = self.without(|policy| skipped.contains(&policy.id));
+            report.clone_from(&initial_report);
+        };
+
+        for name in &skipped {
+            let message = format!(
+                "not applied to the inbound of {service:?}, which would need more than \
+                 {MAX_CLIENT_MATCHERS} matchers to tell its clients apart: select fewer clients"
+            );
+            report.note(name, Severity::Skipped, message);
+        }
+        plan
+    }
+
+    fn apply_to_inbound(
+        &self,
+        service: &str,
+        protocol: Protocol,
+        cx: Context<'_>,
+        report: &mut Report,
+    ) -> InboundPlan {
         let mut plan = InboundPlan::new(protocol);
         if cx.mesh.skips_default_retries {
             plan.retries = RetryRule::undelivered_only(&plan.retries);
@@ -217,41 +250,43 @@ impl Selection {
                 report.note(name, Severity::Skipped, message.clone());
             }
         }
-        self.limit_clients(&mut plan, 1, report);
         plan
     }
 
-    /// Removes and reports the settings for single clients that do not fit in the share of one of `inbounds`.
-    pub fn limit_clients(&self, plan: &mut InboundPlan, inbounds: usize, report: &mut Report) {
-        let share = MAX_CLIENT_MATCHERS / inbounds.max(1);
-        let mut skipped_kinds = Vec::new();
-        if plan.route_matchers() > share && !plan.faults_by_client.is_empty() {
-            plan.faults_by_client.clear();
-            skipped_kinds.extend(["MeshFaultInjection", "FaultInjection"]);
-        }
-        if plan.route_matchers() > share && plan.timeouts.len() > 1 {
-            plan.timeouts.retain(|(client, _)| *client == Client::Any);
-            skipped_kinds.push("MeshTimeout");
-        }
-        if plan.limit_matchers() > share {
-            plan.request_limits.retain(|(client, _)| *client == Client::Any);
-            skipped_kinds.extend(["MeshRateLimit", "RateLimit"]);
-        }
+    /// Returns the policies to skip next if `plan` distinguishes too many clients: those of a namespace
+    /// before the system's, and faults before timeouts.
+    fn excess_policies(&self, plan: &InboundPlan) -> Vec<PolicyName> {
+        let kinds: &[&str] = if plan.route_matchers() > MAX_CLIENT_MATCHERS {
+            &["MeshFaultInjection", "FaultInjection", "MeshTimeout"]
+        } else if plan.limit_matchers() > MAX_CLIENT_MATCHERS {
+            &["MeshRateLimit", "RateLimit"]
+        } else {
+            return Vec::new();
+        };
 
-        let skipped = self.policies().filter(|policy| skipped_kinds.contains(&policy.kind.name));
-        for name in BTreeSet::from_iter(skipped.map(Policy::name)) {
-            let message = format!(
-                "not fully applied, because the inbounds of one proxy would need more than \
-                 {MAX_CLIENT_MATCHERS} matchers to tell their clients apart: select fewer clients"
-            );
-            report.note(name, Severity::Skipped, message);
+        let mut by_priority = BTreeMap::<_, Vec<_>>::new();
+        for policy in self.policies() {
+            let Some(position) = kinds.iter().position(|kind| *kind == policy.kind.name) else {
+                continue;
+            };
+            let mut clients = policy.inbound.iter().flat_map(|item| &item.clients);
+            let is_for_all = clients.all(|client| *client == Client::Any);
+
+            let priority = (is_for_all, policy.role == PolicyRole::System, position);
+            by_priority.entry(priority).or_default().push(policy.id.clone());
         }
+        by_priority.into_values().next().unwrap_or_default()
     }
 
     /// Returns who may call the inbound that this selection was made for. Only permissions are evaluated.
     pub fn access(&self, service: &str, cx: Context<'_>, report: &mut Report) -> Access {
-        let permissions = self.without(|policy| policy.kind.fail_closed.is_none());
-        permissions.inbound(service, Protocol::Tcp, cx, report).access
+        self.only_permissions().inbound(service, Protocol::Tcp, cx, report).access
+    }
+
+    /// Returns the policies that decide who may call.
+    #[must_use]
+    pub fn only_permissions(&self) -> Self {
+        self.without(|policy| policy.kind.fail_closed.is_none())
     }
 
     fn permissions(&self) -> impl Iterator<Item = &Policy> {

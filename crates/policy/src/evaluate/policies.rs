@@ -95,11 +95,6 @@ impl<K: Ord + Clone> Policies<K> {
         self.all.ptr_eq(&other.all)
     }
 
-    /// Returns the number of policies that configure inbounds.
-    pub fn inbound_count(&self) -> usize {
-        self.inbound.len()
-    }
-
     /// Returns whether any policy [needs](Policy::needs_tags_header) the clients' tags.
     pub fn needs_tags_header(&self) -> bool {
         !self.by_tags.is_empty()
@@ -142,10 +137,18 @@ impl<K: Ord + Clone> Policies<K> {
 
     /// Returns the selector for a proxy's inbounds and outbounds.
     pub fn selector<'a>(&'a self, proxy: &'a Proxy<'a>) -> Selector<'a> {
-        let selected = |policies: &'a OrdMap<K, Arc<Policy>>| {
-            policies.values().filter(|policy| policy.selects(proxy)).collect()
-        };
-        Selector { inbound: selected(&self.inbound), ..self.outbound_selector(proxy) }
+        Selector { inbound: self.inbound_selector(proxy).inbound, ..self.outbound_selector(proxy) }
+    }
+
+    /// Like [`selector`](Self::selector), but cheaper, and only for inbounds.
+    pub fn inbound_selector<'a>(&'a self, proxy: &'a Proxy<'a>) -> Selector<'a> {
+        Selector {
+            proxy,
+            inbound: self.inbound.values().filter(|policy| policy.selects(proxy)).collect(),
+            any_service: Vec::new(),
+            by_service: &self.by_service,
+            by_route: &self.by_route,
+        }
     }
 
     /// Like [`selector`](Self::selector), but cheaper, and only for outbounds.

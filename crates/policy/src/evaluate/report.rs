@@ -26,6 +26,7 @@ impl Report {
     }
 
     pub(super) fn note(&mut self, policy: &PolicyName, severity: Severity, message: String) {
+        higuma_meter::checkpoint();
         let note = Note { policy: policy.clone(), severity, message };
         let is_repeated = if self.notes.len() < MAX_DETAILED_NOTES {
             self.notes.contains(&note)

@@ -91,15 +91,15 @@ impl Selector<'_> {
         let others = self.proxy.inbounds.iter().filter(|other| {
             other.port != 0 && (other.address, other.port) == (inbound.address, inbound.port)
         });
-        let inbounds = [inbound].into_iter().chain(others);
+        let inbounds = Vec::from_iter([inbound].into_iter().chain(others));
         for policy in &self.inbound {
             if policy.kind.is_legacy() {
-                let ranks = inbounds.clone().filter_map(|inbound| policy.inbound_rank(inbound));
+                let ranks = inbounds.iter().filter_map(|inbound| policy.inbound_rank(inbound));
                 match ranks.max() {
                     Some(_) if policy.kind.inbound_is_additive => selection.add(policy),
                     rank => selection.add_legacy(policy, rank),
                 }
-            } else if inbounds.clone().any(|inbound| policy.selects_inbound(self.proxy, inbound)) {
+            } else if inbounds.iter().any(|inbound| policy.selects_inbound(self.proxy, inbound)) {
                 selection.add(policy);
             }
         }
@@ -162,6 +162,7 @@ pub(super) fn dissenting_zone<'a>(
     others: impl Iterator<Item = &'a Policy> + Clone,
     services: &dyn Services,
 ) -> Option<Arc<str>> {
+    higuma_meter::charge(1);
     let origin = policy.id.origin.zone().filter(|_| policy.role == PolicyRole::Producer)?;
     let agrees = |zone: &Arc<str>| {
         let mut own = others.clone().filter(|other| other.id.origin.zone() == Some(zone));
@@ -194,6 +195,7 @@ impl<'a> Builder<'a> {
     }
 
     pub(super) fn build(mut self) -> Selection {
+        higuma_meter::charge(self.policies.len() * higuma_meter::STEPS_PER_VALUE);
         self.policies.extend(self.legacy.into_iter().map(|(_, policy)| policy.clone()));
         // Any fixed order makes selections comparable. Evaluation sorts by precedence.
         self.policies.sort_unstable_by_key(Arc::as_ptr);

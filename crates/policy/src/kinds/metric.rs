@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::collector::CollectorRef;
 use super::{PROXIES, Unused};
+use crate::capability::DEFAULT_METRICS_PORT;
 use crate::duration::GoDuration;
 use crate::evaluate::Apply;
 use crate::kind::{Applied, Conf, PolicyType, Section, Shape, Usage};
@@ -15,7 +16,6 @@ use crate::plan::{MetricsSettings, PrometheusEndpoint, ProxySettings};
 use crate::schema::regex;
 use crate::violation::Field;
 
-const DEFAULT_PORT: u16 = 5670;
 const DEFAULT_PATH: &str = "/metrics";
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
 /// The metrics of the profile Basic: traffic, errors, latency, saturation and the proxy's own state.
@@ -132,7 +132,7 @@ struct Prometheus {
     /// Names the scraper. Of several backends with the same value, the last applies.
     client_id: Option<String>,
     /// Defaults to 5670.
-    #[schemars(range(min = 1))]
+    #[schemars(range(min = 1), extend("x-names" = "metrics-port"))]
     port: Option<u16>,
     /// Defaults to /metrics.
     #[schemars(extend("format" = "url-path"))]
@@ -261,7 +261,7 @@ impl PolicyType for MeshMetric {
             {
                 clients.push(&conf.client_id);
                 metrics.endpoints.push(PrometheusEndpoint {
-                    port: conf.port.unwrap_or(DEFAULT_PORT),
+                    port: conf.port.unwrap_or(DEFAULT_METRICS_PORT),
                     path: conf.path.clone().unwrap_or_else(|| DEFAULT_PATH.to_owned()),
                     uses_mtls: conf.tls.mode == TlsMode::Mesh,
                 });

@@ -89,6 +89,7 @@ impl Client {
 
     /// Returns whether this matches every client that `other` does, by SPIFFE ID.
     pub(crate) fn includes(&self, other: &Self) -> bool {
+        higuma_meter::charge(1);
         match (self, other) {
             (Self::Spiffe { id: prefix, is_prefix: true }, Self::Spiffe { id, .. }) => {
                 extends(id, prefix)
@@ -114,6 +115,7 @@ impl Client {
 
     /// Returns whether this matches a proxy of `mesh`.
     pub fn matches(&self, mesh: &str, caller: &Caller) -> bool {
+        higuma_meter::charge(1 + self.matchers() * caller.len());
         let mut ids = caller.iter().filter_map(|(key, value)| match key.as_str() {
             SERVICE_TAG => Some(format!("spiffe://{mesh}/{value}")),
             SPIFFE_ID_KEY => Some(value.clone()),
@@ -190,12 +192,15 @@ impl Access {
         is_selected: impl Fn(Decision) -> bool,
         is_relevant: impl Fn(&Client) -> bool,
     ) -> Vec<ClientSet<'_>> {
+        higuma_meter::charge(self.rules.len() + self.from_items.len());
         let rules = self.rules.iter().filter(|rule| is_selected(rule.decision));
         let rules = rules.map(|rule| ClientSet { include: &rule.client, exclude: Vec::new() });
         let from_items = self.from_items.iter().enumerate();
         let from_items =
             from_items.filter(|(_, rule)| is_selected(rule.decision) && is_relevant(&rule.client));
         let from_items = from_items.filter_map(|(index, rule)| {
+            // Only the decisions are compared.
+            higuma_meter::charge((self.from_items.len() - index) / 16);
             let later =
                 self.from_items[index + 1..].iter().filter(|later| !is_selected(later.decision));
             let exclude: Vec<_> = later.map(|later| &later.client).collect();

@@ -90,6 +90,7 @@ impl AccessLog {
     pub fn resolve(&self, source: &LogSource<'_>) -> Self {
         let mut log = self.clone();
         log.sink.for_each_text(&mut |text| {
+            higuma_meter::checkpoint();
             let Ok((operators, rest)) = log_format::parse(text) else { return };
             let mut resolved = String::with_capacity(text.len());
             for (literal, operator) in operators {

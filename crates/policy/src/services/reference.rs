@@ -142,6 +142,7 @@ impl ServiceRef {
     }
 
     pub fn matches(&self, port: &ServicePort) -> bool {
+        higuma_meter::charge(1);
         port.meta.kind == self.kind
             && self.port.is_none_or(|number| number == port.spec.port)
             && (self.section.is_empty() || self.section == port.section())

@@ -49,6 +49,7 @@ pub struct DataplaneSelector {
 pub struct LabelSelector {
     /// Labels that must all be present.
     #[serde(default)]
+    #[schemars(extend("maxProperties" = 64))]
     pub match_labels: Tags,
 }
 

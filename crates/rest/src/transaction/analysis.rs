@@ -3,42 +3,40 @@
 use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
+
+use crate::limited::{EvaluationError, run_limited};
 
 /// Tenants decide how long an analysis takes. By default, the CLI gives each of three servers five seconds.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
 const FAILED: &str = "this change was not checked for denied calls or closed connections, because \
     the analysis failed; see the control plane's log";
-const TOO_SLOW: &str = "this change was not checked for denied calls or closed connections, because \
-    the analysis took too long; `higuma inspect quotas` shows the largest owners";
+const TOO_EXPENSIVE: &str = "this change was not checked for denied calls or closed connections, because \
+    the analysis took too much time or memory; `higuma inspect quotas` shows the largest owners";
 
 /// Runs `analyze` on a blocking `thread` and returns its warnings. A panic or a timeout becomes a warning
-/// instead of an error, so that neither can block an urgent change. The token is canceled once nobody waits.
+/// instead of an error, so that neither can block an urgent change.
 pub(super) async fn run(
     thread: impl Future<Output = OwnedSemaphorePermit>,
-    analyze: impl FnOnce(&CancellationToken) -> Vec<String> + Send + 'static,
+    analyze: impl FnOnce() -> Vec<String> + Send + 'static,
 ) -> Vec<String> {
-    let abandoned = CancellationToken::new();
-    let _guard = abandoned.clone().drop_guard();
     let analysis = async {
         let permit = thread.await;
-        let task = spawn_blocking(move || {
+        let task = run_limited(move || {
             let _permit = permit;
-            analyze(&abandoned)
+            analyze()
         });
         task.await
     };
 
     match timeout(TIMEOUT, analysis).await {
         Ok(Ok(warnings)) => warnings,
-        Ok(Err(error)) => {
+        Ok(Err(EvaluationError::Failed(error))) => {
             tracing::error!(%error, "failed to analyze a change");
             vec![FAILED.to_owned()]
         }
-        Err(_) => vec![TOO_SLOW.to_owned()],
+        Ok(Err(EvaluationError::Interrupted(_))) | Err(_) => vec![TOO_EXPENSIVE.to_owned()],
     }
 }
 
@@ -52,9 +50,9 @@ mod tests {
     #[tokio::test]
     async fn panic_reports_change_as_unchecked() {
         let threads = Turns::new(1);
-        assert_eq!(run(threads.acquire("ann"), |_| panic!("a defect")).await, [FAILED]);
+        assert_eq!(run(threads.acquire("ann"), || panic!("a defect")).await, [FAILED]);
         assert_eq!(
-            run(threads.acquire("ann"), |_| vec!["a warning".to_owned()]).await,
+            run(threads.acquire("ann"), || vec!["a warning".to_owned()]).await,
             ["a warning"]
         );
     }
@@ -63,8 +61,8 @@ mod tests {
     async fn slow_analysis_blocks_no_change_but_keeps_its_thread() {
         let threads = Turns::new(1);
         let (finish, finished) = tokio::sync::oneshot::channel();
-        let warnings = run(threads.acquire("ann"), |_| finished.blocking_recv().unwrap()).await;
-        assert_eq!(warnings, [TOO_SLOW]);
+        let warnings = run(threads.acquire("ann"), || finished.blocking_recv().unwrap()).await;
+        assert_eq!(warnings, [TOO_EXPENSIVE]);
         assert!(threads.acquire("ann").now_or_never().is_none());
 
         finish.send(Vec::new()).unwrap();

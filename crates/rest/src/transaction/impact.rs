@@ -78,6 +78,18 @@ pub(crate) async fn plan(call: Call) -> Result<ApiResponse, ApiError> {
         plan.operations = admitted.preview(&request, &before)?.0;
         (after, plan.warnings) = (admitted.after, admitted.warnings);
     }
+    if !caller.is_admin() {
+        // The effect would reveal whether the new value equals the stored one.
+        let secrets = written.iter().filter(|key| key.kind() == Kind::Secret);
+        for stored in secrets.filter_map(|key| before.get(key)) {
+            after.put(Arc::new(Resource {
+                modified_at: after.version(),
+                ..Resource::clone(stored)
+            }));
+            plan.unchecked
+                .push(format!("the effect of {}, which only administrators can read", stored.key));
+        }
+    }
     plan.shadow = enforce_shadow(&mut after, |key| {
         written.contains(key) || shadow.as_deref() == Some(key.mesh())
     });

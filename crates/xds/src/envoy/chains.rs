@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use envoy_types::pb::envoy::config::listener::v3::{FilterChain, Listener, filter::ConfigType};
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
+use higuma_model::fnv1a;
 use higuma_policy::plan::{ConnectionSettings, Limit};
 use prost::{Message as _, Name as _};
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,8 @@ use crate::config::{Encoded, References};
 const SEPARATOR: char = ';';
 /// Distinct timeout settings whose chains a listener retains. Each costs Envoy one more chain.
 const MAX_TIMEOUTS: usize = 16;
+/// With more external servers, any change of them counts as a removal.
+const MAX_EXTERNAL_SERVERS: usize = 32;
 /// A longer history was not written by a control plane.
 const MAX_HISTORY_BYTES: usize = permitted::MAX_BYTES + 1024;
 
@@ -39,13 +42,17 @@ pub(super) struct History {
     timeouts: Vec<Timeouts>,
     #[serde(rename = "p", skip_serializing_if = "Option::is_none")]
     permitted: Option<Permitted>,
-    /// See [`ListenerPlan::denied_servers`](crate::plan::ListenerPlan). Part of the plaintext chain's
-    /// name, because no other proxy could close the connections to an external server.
-    #[serde(rename = "d", default, skip_serializing_if = "is_zero")]
-    denied_servers: u64,
+    /// See [`ListenerPlan::external_servers`](crate::plan::ListenerPlan). The agent of a revoked proxy looks for
+    /// this key.
+    #[serde(rename = "external", default, skip_serializing_if = "Vec::is_empty")]
+    external_servers: Vec<u64>,
+    /// Number of times one of those was denied or routed away from, after which a denial would miss its
+    /// connections. Part of the plaintext chain's name, because no other proxy could close them.
+    #[serde(rename = "e", default, skip_serializing_if = "is_zero")]
+    external_generation: u32,
 }
 
-fn is_zero(number: &u64) -> bool {
+fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
@@ -64,11 +71,20 @@ impl History {
             Limit::Never => 0,
         };
         let timeouts = Timeouts(millis(plan.idle), millis(plan.request_headers));
-        Self { generation: 0, timeouts: vec![timeouts], permitted, denied_servers: 0 }
+        Self { timeouts: vec![timeouts], permitted, ..Self::default() }
     }
 
-    pub(super) fn with_denied_servers(self, denied_servers: u64) -> Self {
-        Self { denied_servers, ..self }
+    pub(super) fn with_external_servers(self, servers: &[u64]) -> Self {
+        if servers.len() <= MAX_EXTERNAL_SERVERS {
+            return Self { external_servers: servers.to_vec(), ..self };
+        }
+
+        let combined = fnv1a(servers.iter().flat_map(|server| server.to_le_bytes()));
+        Self { external_servers: vec![combined], ..self }
+    }
+
+    fn lacks_external_server_of(&self, earlier: &Self) -> bool {
+        earlier.external_servers.iter().any(|server| !self.external_servers.contains(server))
     }
 
     fn parse(version: &str) -> Option<Self> {
@@ -91,6 +107,9 @@ impl History {
         if let (Some(now), Some(before)) = (&self.permitted, &earlier.permitted) {
             self.generation = earlier.generation.wrapping_add(u32::from(!now.includes(before)));
         }
+        let lost_server = self.lacks_external_server_of(earlier);
+        self.external_generation = earlier.external_generation.wrapping_add(u32::from(lost_server));
+
         for timeouts in &earlier.timeouts {
             if self.timeouts.len() < MAX_TIMEOUTS && !self.timeouts.contains(timeouts) {
                 self.timeouts.push(*timeouts);
@@ -105,8 +124,8 @@ impl History {
         for chain in std::mem::take(&mut listener.filter_chains) {
             let (name, current) = match chain.transport_socket {
                 Some(_) => (format!("mtls-{}", self.generation), &mut mtls),
-                None if self.denied_servers > 0 => {
-                    (format!("plaintext-denied-{:x}", self.denied_servers), &mut plaintext)
+                None if self.external_generation > 0 => {
+                    (format!("plaintext-{}", self.external_generation), &mut plaintext)
                 }
                 None => ("plaintext".to_owned(), &mut plaintext),
             };
@@ -197,6 +216,7 @@ pub(crate) fn revokes_access(earlier: &str, later: &str) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CloseReason {
     AccessRevoked,
+    ExternalServerRemoved,
     MtlsToggled,
     ListenerReplaced,
 }
@@ -206,10 +226,9 @@ pub(crate) fn close_reason(earlier: &Encoded, desired: &Arc<Encoded>) -> Option<
     if *earlier == **desired || earlier.refs().is_placeholder || desired.refs().is_placeholder {
         return None;
     }
-    // A denied caller has no permitted connections to lose.
     let histories = History::parse_both(earlier.version(), desired.version());
-    if histories.is_some_and(|(earlier, later)| earlier.denied_servers != later.denied_servers) {
-        return None;
+    if histories.is_some_and(|(earlier, later)| later.lacks_external_server_of(&earlier)) {
+        return Some(CloseReason::ExternalServerRemoved);
     }
 
     let later = successor(desired, earlier.version());

@@ -203,6 +203,7 @@ fn http_options(pool: &HttpPool, pings: bool) -> (String, Any) {
 }
 
 fn lb_endpoint(host: &str, port: u16) -> eds::LbEndpoint {
+    higuma_meter::checkpoint();
     let host = eds::Endpoint { address: Some(address(host, port)), ..Default::default() };
     eds::LbEndpoint {
         host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host)),

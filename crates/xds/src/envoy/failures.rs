@@ -99,6 +99,7 @@ fn flags(names: &[&str]) -> pb::AccessLogFilter {
 }
 
 pub(super) fn filter(specifier: FilterSpecifier) -> pb::AccessLogFilter {
+    higuma_meter::checkpoint();
     pb::AccessLogFilter { filter_specifier: Some(specifier) }
 }
 

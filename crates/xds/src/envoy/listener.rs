@@ -9,14 +9,15 @@ use envoy_types::pb::envoy::extensions::filters::network::direct_response::v3::C
 use envoy_types::pb::envoy::extensions::filters::network::sni_cluster::v3::SniCluster;
 use envoy_types::pb::google::protobuf::BoolValue;
 use higuma_policy::plan::{CONNECT_ATTEMPTS, Limit};
+use prost::Message as _;
 
 use super::chains::{self, History};
-use super::message::{address, pack, seconds};
+use super::message::{self, address, pack, seconds, text_value};
 use super::permitted::Permitted;
 use super::{
     access_log, failures, filter, http, limits, matcher, passthrough, protocol, rbac, route, tls,
 };
-use crate::config::{Encoded, NamedResource, References, ResourceType};
+use crate::config::{Encoded, NamedResource, References, ResourceType, digest};
 use crate::names;
 use crate::plan::{Direction, EgressChain, Handler, ListenerPlan};
 use crate::world::Fallback;
@@ -50,7 +51,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             let refs = References::clusters(access_log::clusters(&conf.logs).chain(tracing));
             let refs = References { routes: vec![conf.route.clone()], ..refs };
             let history = History::http(&conf.connection, permitted());
-            chains::encode(listener, &history.with_denied_servers(plan.denied_servers), refs)
+            chains::encode(listener, &history.with_external_servers(&plan.external_servers), refs)
         }
         Handler::Tcp { rbac, proxy, ecds } => {
             let mut refs = References::default();
@@ -63,7 +64,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
                 .extend((plan.direction == Direction::Inbound).then(failures::tcp_inbound));
             // Without ECDS, any change of the rules replaces the chain.
             let history = History::tcp(ecds.then(permitted).flatten());
-            chains::encode(listener, &history.with_denied_servers(plan.denied_servers), refs)
+            chains::encode(listener, &history.with_external_servers(&plan.external_servers), refs)
         }
         Handler::Direct(proxy) => {
             let mut refs = References::default();
@@ -168,20 +169,26 @@ fn by_sni(
     Encoded::new(listener, refs)
 }
 
-/// Builds an egress's chain for an external service. A change of its TCP permissions replaces it.
+/// Builds an egress's chain for an external service. A change of its permissions replaces it.
 fn terminating(plan: &EgressChain, refs: &mut References) -> pb::FilterChain {
     let mut filters = Vec::from_iter(plan.connection_limit.map(limits::connections));
+    let mut metadata = None;
     if let Handler::Tcp { rbac, proxy, .. } = &plan.handler {
         filters.extend(rbac.iter().chain([proxy]).map(|it| filter::in_listener(it, false, refs)));
     } else if let Handler::Http(conf) = &plan.handler {
         refs.routes.push(conf.route.clone());
         filters.push(http::manager(conf, Direction::Inbound, true));
+
+        // The rules are in the routes, which an open WebSocket or stream does not read again.
+        let rules = rbac::build_rules(&plan.mtls).rules.encode_to_vec();
+        metadata = Some(message::metadata("higuma", "permissions", text_value(digest(&rules))));
     }
     let transport_socket = Some(tls::downstream(&plan.mtls, plan.tls.as_deref()));
     pb::FilterChain {
         name: matcher::chain_name(plan),
         filters,
         transport_socket,
+        metadata,
         ..Default::default()
     }
 }

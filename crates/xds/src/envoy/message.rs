@@ -48,6 +48,7 @@ pub(super) fn unless_default(value: Limit, default: Limit) -> Option<Duration> {
 }
 
 pub(crate) fn pack<M: Message + Name>(message: M) -> Any {
+    higuma_meter::checkpoint();
     pack_any(message)
 }
 
@@ -73,15 +74,18 @@ pub(super) fn ads() -> core::ConfigSource {
 }
 
 pub(super) fn exact(value: String) -> StringMatcher {
+    higuma_meter::checkpoint();
     StringMatcher { match_pattern: Some(MatchPattern::Exact(value)), ..Default::default() }
 }
 
 pub(super) fn prefix(value: String) -> StringMatcher {
+    higuma_meter::checkpoint();
     StringMatcher { match_pattern: Some(MatchPattern::Prefix(value)), ..Default::default() }
 }
 
 /// Matches the entire string against an RE2 pattern.
 pub(super) fn regex(regex: String) -> StringMatcher {
+    higuma_meter::checkpoint();
     let regex = RegexMatcher { regex, ..Default::default() };
     StringMatcher { match_pattern: Some(MatchPattern::SafeRegex(regex)), ..Default::default() }
 }
@@ -107,14 +111,19 @@ pub(super) fn text_format(line: String) -> core::SubstitutionFormatString {
 }
 
 pub(super) fn text_value(text: String) -> Value {
+    higuma_meter::checkpoint();
     Value { kind: Some(value::Kind::StringValue(text)) }
 }
 
 /// Builds the metadata with an endpoint's labels, or with the one label that it must have.
 pub(super) fn host_metadata(labels: Value) -> core::Metadata {
-    let labels = Struct { fields: [("tags".to_owned(), labels)].into() };
+    metadata("envoy.lb", "tags", labels)
+}
+
+pub(super) fn metadata(namespace: &str, key: &str, value: Value) -> core::Metadata {
+    let fields = Struct { fields: [(key.to_owned(), value)].into() };
     core::Metadata {
-        filter_metadata: [("envoy.lb".to_owned(), labels)].into(),
+        filter_metadata: [(namespace.to_owned(), fields)].into(),
         ..Default::default()
     }
 }
@@ -130,6 +139,7 @@ pub(super) fn string_matcher(value: &ValueMatch) -> Option<StringMatcher> {
 }
 
 pub(super) fn header_matcher(HeaderMatch { name, value }: &HeaderMatch) -> HeaderMatcher {
+    higuma_meter::checkpoint();
     let presence = HeaderMatchSpecifier::PresentMatch(*value == ValueMatch::Present);
     let specifier = string_matcher(value).map_or(presence, HeaderMatchSpecifier::StringMatch);
     HeaderMatcher {
@@ -141,6 +151,7 @@ pub(super) fn header_matcher(HeaderMatch { name, value }: &HeaderMatch) -> Heade
 
 /// Adds a header. Unless `append` is set, it replaces any existing values.
 pub(super) fn header(key: &str, value: &str, append: bool) -> core::HeaderValueOption {
+    higuma_meter::checkpoint();
     use core::header_value_option::HeaderAppendAction::{
         AppendIfExistsOrAdd, OverwriteIfExistsOrAdd,
     };
@@ -156,6 +167,7 @@ pub(super) fn header(key: &str, value: &str, append: bool) -> core::HeaderValueO
 
 /// Encodes a length-delimited protobuf field.
 pub(super) fn field(number: u32, content: &[u8]) -> Vec<u8> {
+    higuma_meter::checkpoint();
     let mut bytes = Vec::new();
     prost::encoding::bytes::encode(number, &content.to_vec(), &mut bytes);
     bytes

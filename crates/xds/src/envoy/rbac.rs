@@ -84,6 +84,7 @@ fn client(mesh: &str, client: &Client) -> pb::Principal {
 }
 
 fn from_id(identifier: Identifier) -> pb::Principal {
+    higuma_meter::checkpoint();
     pb::Principal { identifier: Some(identifier) }
 }
 

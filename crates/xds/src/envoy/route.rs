@@ -131,6 +131,7 @@ fn routes(plan: &RoutePlan) -> Vec<pb::Route> {
 }
 
 fn route_match(RequestMatch { path, headers, query }: &RequestMatch) -> pb::RouteMatch {
+    higuma_meter::checkpoint();
     use pb::query_parameter_matcher::QueryParameterMatchSpecifier;
     use pb::route_match::PathSpecifier;
     let path = match path.clone() {

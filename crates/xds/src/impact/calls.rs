@@ -127,7 +127,7 @@ fn destinations(
             services.into_iter().for_each(|service| add(accesses.clone(), service.to_owned()));
         }
         let external = |mesh: &MeshWorld, service: &str| {
-            Some(Access::clone(&mesh.facts(service)?.externals.first()?.access))
+            Some(Access::clone(mesh.facts(service)?.externals.first()?.access.get(mesh)))
         };
         for service in meshes
             .iter()

@@ -47,6 +47,7 @@ impl Budget {
 
     /// Charges for decoding and encoding a resource of `bytes`.
     pub(super) fn charge_patch(&mut self, bytes: usize) -> Result<(), LimitExceeded> {
+        higuma_meter::checkpoint();
         self.charge_bytes(PATCH_BYTES + bytes)
     }
 

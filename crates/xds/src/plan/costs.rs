@@ -158,8 +158,8 @@ impl<'a> MemoryUsage<'a> {
         }
     }
 
-    fn reduction_of(&self, account: &Account) -> Option<&Reduction> {
-        self.reduction.filter(|reduction| reduction.accounts.contains(account))
+    pub(super) fn reduction_of(&self, account: &Account) -> Option<&Reduction> {
+        self.reduction.filter(|reduction| reduction.skips(account))
     }
 
     fn limit(&self, account: &Account) -> u64 {

@@ -232,7 +232,7 @@ impl Egress<'_> {
                 report,
             )
         };
-        if !self.charge(mesh_name, &first.key, external_bytes(&cluster, &first.access)) {
+        if !self.charge(mesh_name, &first.key, external_bytes(&cluster, first.access.get(mesh))) {
             return;
         }
 
@@ -247,7 +247,8 @@ impl Egress<'_> {
             return;
         }
 
-        let mtls = Authorization::new(mesh_name, mesh, self.world.zone(), first.access.clone());
+        let mtls =
+            Authorization::new(mesh_name, mesh, self.world.zone(), first.access.get(mesh).clone());
         let (stat_prefix, connection) = (Arc::<str>::from(&*cluster.stat_name), inbound.connection);
         let mut route_table = None;
         let handler = if protocol.is_http() {

@@ -123,8 +123,8 @@ pub(super) struct ExternalUse {
     permissions: Vec<(Arc<Access>, bool)>,
     system_roots: Option<Arc<str>>,
     host: Option<HostPolicy>,
-    /// The names of the external services that the sidecar may not call.
-    denied: Vec<String>,
+    /// The hashes of the external services that the sidecar may call.
+    pub(super) servers: BTreeSet<u64>,
     pub(super) problems: Vec<Problem>,
 }
 
@@ -132,11 +132,6 @@ impl ExternalUse {
     /// Returns whether the sidecar connects to an external server itself.
     pub(super) fn is_direct(&self) -> bool {
         !self.permissions.is_empty()
-    }
-
-    /// Returns a hash of the destinations that the sidecar may not connect to, or 0 if there are none.
-    pub(super) fn denied(&self) -> u64 {
-        if self.denied.is_empty() { 0 } else { fnv1a(self.denied.join(" ").bytes()) }
     }
 }
 
@@ -167,15 +162,14 @@ impl Sidecar<'_> {
         let direct =
             service.filter(|it| !it.settings.uses_egress && !it.facts.has_instances(&to.tags));
         let mut cluster = if let Some((service, first)) = direct.zip(servers.first()) {
-            let is_permitted = self.is_permitted(&first.access);
-            used.permissions.push((first.access.clone(), is_permitted));
-            if !is_permitted {
-                used.denied.push(first.key.name().to_owned());
-            }
+            let access = first.access.get(self.mesh);
+            let is_permitted = self.is_permitted(access);
+            used.permissions.push((access.clone(), is_permitted));
             used.system_roots.clone_from(&self.proxy.system_roots);
             used.host = Some(self.proxy.host);
             used.problems.extend(problems);
             servers.retain(|_| is_permitted);
+            used.servers.extend(servers.iter().map(|server| fnv1a(server.key.to_string().bytes())));
             let report = |problem| used.problems.push(problem);
             ClusterPlan::external(
                 &name,

@@ -1,6 +1,5 @@
 //! Traffic from other proxies to the application.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
@@ -9,7 +8,7 @@ use higuma_policy::plan::{
     Access, Action, Backend, ClusterSettings, Forward, HeaderMatch, InboundPlan,
     RETRY_POLICY_HEADER, RequestMatch, RoutePlan, TAGS_HEADER, UNDELIVERED_HEADER,
 };
-use higuma_policy::{Destination, PolicyRole, Protocol, Report, Selection, Tags};
+use higuma_policy::{Destination, Protocol, Report, Selection, Tags};
 
 use super::{
     Address, Authorization, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HttpPlan,
@@ -18,13 +17,6 @@ use super::{
 use crate::cache::Shared;
 use crate::names;
 use crate::proxy::Problem;
-
-/// The matchers of permissions, and the size of other policies, that all inbounds of one proxy can have.
-const MAX_MATCHERS: usize = 1 << 18;
-const MAX_OPTIONAL_BYTES: usize = 2 << 20;
-
-/// The size of the optional policies that an inbound keeps in a reduced plan.
-const MAX_REDUCED_BYTES: usize = 8 << 10;
 
 const PROXY_REQUEST_HEADERS: &[&str] = &[TAGS_HEADER, RETRY_POLICY_HEADER];
 
@@ -112,67 +104,31 @@ impl Sidecar<'_> {
         ClusterPlan { source, ..ClusterPlan::application(address, protocol, settings) }
     }
 
-    /// Removes the policies that exceed an inbound's share of its proxy, but none that decides who may connect.
-    fn within_share(&mut self, selection: Selection) -> Selection {
-        let reduction = self.proxy.reduction.as_ref().filter(|it| it.includes_inbounds);
-        let share = match reduction {
-            Some(_) => MAX_REDUCED_BYTES,
-            None => MAX_OPTIONAL_BYTES / self.dataplane.networking.inbound.len().max(1),
-        };
-        if selection.bytes() <= share {
-            return selection;
-        }
+    /// Removes and reports the policies that an inbound of a reduced plan does without.
+    fn reduce(&mut self, selection: Selection) -> Selection {
+        let Some(reduction) = &self.proxy.reduction else { return selection };
 
-        let mut optional = Vec::from_iter(selection.policies().filter(|policy| {
-            !matches!(policy.name().kind, "MeshTrafficPermission" | "TrafficPermission" | "MeshTLS")
-        }));
-        // A namespace must not displace the policies of the mesh.
-        optional.sort_by_key(|policy| {
-            (policy.role() != PolicyRole::System, policy.bytes(), policy.name())
-        });
-
-        let reason = match reduction {
-            Some(reduction) => reduction.reason.to_string(),
-            None => format!(
-                "those of one proxy can have {MAX_OPTIONAL_BYTES} bytes of policies together"
-            ),
-        };
-        let mut bytes = 0;
-        let mut skipped = BTreeSet::new();
-        for policy in optional {
-            bytes += policy.bytes();
-            if bytes > share {
-                let message = format!("not applied to all inbounds, because {reason}");
-                self.plan
-                    .report(Problem::skipped(&policy_key(&self.mesh_name, policy.name()), message));
-                skipped.insert(policy.name());
-            }
+        let skipped = reduction.skipped_at_inbound(&selection);
+        for name in &skipped {
+            let message = format!("not applied to all inbounds, because {}", reduction.reason);
+            self.plan.report(Problem::skipped(&policy_key(&self.mesh_name, name), message));
         }
         selection.without(|policy| skipped.contains(policy.name()))
-    }
-
-    /// Denies all calls to an inbound whose permissions no longer fit in its proxy.
-    fn charge_permissions(&mut self, access: &mut Access) {
-        self.matchers += access.matchers();
-        if self.matchers > MAX_MATCHERS {
-            *access = Access::default();
-            let message = format!(
-                "calls to further inbounds are rejected, because the permissions of one proxy exceed \
-                 {MAX_MATCHERS} matchers: simplify them, or use fewer inbounds"
-            );
-            self.plan.report(Problem::skipped(&self.proxy.key, message));
-        }
     }
 
     /// Adds everything that an inbound's listener refers to, and returns the listener.
     pub(super) fn add_inbound(&mut self, inbound: &BoundInbound<'_>) -> ListenerPlan {
         let (protocol, mut report) = (inbound.application.protocol, Report::default());
         let selection = inbound.index.map(|index| self.policies.inbound(index)).unwrap_or_default();
-        let selection = self.within_share(selection);
+        let permission_bytes = selection.permission_bytes();
+        let selection = self.reduce(selection);
         let mut plan = selection.inbound(inbound.service, protocol, self.context(), &mut report);
-        selection.limit_clients(&mut plan, self.dataplane.networking.inbound.len(), &mut report);
         self.plan.add_notes(&self.mesh_name, &report.notes);
-        self.charge_permissions(&mut plan.access);
+        if selection.permission_bytes() < permission_bytes {
+            // A skipped permission fails closed.
+            plan.access = Access::default();
+        }
+
         let cluster = self.application_cluster(inbound.application, &plan.cluster);
         let mtls = (inbound.uses_mtls && self.mesh.mtls.takes_tls).then(|| {
             let access =
@@ -246,6 +202,7 @@ pub(super) fn routes(template: &RoutePlan, plan: &InboundPlan, mtls: bool) -> Ve
         .map(|(client, all)| (HeaderMatch::all_for(client, mtls), &all[..]));
     for (conditions, faults) in groups.chain([(Vec::new(), &[][..])]) {
         for (client, timeouts) in &plan.timeouts {
+            higuma_meter::checkpoint();
             let mut route = template.clone();
             route
                 .matches

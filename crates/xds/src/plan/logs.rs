@@ -36,6 +36,13 @@ fn size(log: &AccessLog) -> usize {
     counter.0
 }
 
+fn unwritable(path: &str) -> String {
+    format!(
+        "access log {path} is skipped, because Envoy cannot open it: create its directory, make it \
+         writable and restart the proxy"
+    )
+}
+
 impl ProxyPlan {
     /// Removes the logs of health checks that the host refuses, or that Envoy cannot open, for which it
     /// would reject their clusters.
@@ -66,6 +73,19 @@ impl ProxyPlan {
 }
 
 impl Sidecar<'_> {
+    /// Reports the policies with a log file that Envoy cannot open.
+    pub(super) fn report_unwritable_logs(&mut self, target: &higuma_policy::Proxy<'_>) {
+        for path in &self.proxy.unwritable_logs {
+            for policy in self.mesh.policies.values() {
+                let uses_files = policy.capabilities().contains(Capability::Files);
+                if uses_files && policy.selects(target) && policy.has_value(path) {
+                    let key = policy_key(&self.mesh_name, policy.name());
+                    self.plan.report(Problem::skipped(&key, unwritable(path)));
+                }
+            }
+        }
+    }
+
     /// Reports the TrafficLog of an outbound if the host refuses its backend, which is a part of the Mesh.
     pub(super) fn report_refused_traffic_log(&mut self, logs: &[AccessLog], selection: &Selection) {
         if self.proxy.host.allows(Capability::Files)
@@ -120,10 +140,7 @@ impl Sidecar<'_> {
                 sink if !proxy.host.allows(Capability::Files) && sink.accesses_host() => {
                     "an access log is skipped, because the host refuses files".to_owned()
                 }
-                LogSink::File(path, _) if proxy.unwritable_logs.contains(path) => format!(
-                    "access log {path} is skipped, because Envoy cannot open it: create its \
-                     directory, make it writable and restart the proxy"
-                ),
+                LogSink::File(path, _) if proxy.unwritable_logs.contains(path) => unwritable(path),
                 LogSink::Tcp(address, _) if !proxy.forwards_logs => {
                     format!("access log to {address} is skipped: a newer `higuma dp` is required")
                 }

@@ -128,6 +128,7 @@ impl ProxyPlan {
 
 /// Returns the key under which this zone stores a policy of `mesh`.
 pub(crate) fn policy_key(mesh: &str, policy: &PolicyName) -> Key {
+    higuma_meter::checkpoint();
     let kind: Kind = policy.kind.parse().expect("invariant: every policy has a Kind");
     Key::new(kind, mesh, &policy.stored_name)
 }
@@ -198,8 +199,6 @@ struct Sidecar<'a> {
     memory_usage: MemoryUsage<'a>,
     /// The size of the access logs of all listeners so far.
     log_bytes: usize,
-    /// The matchers of the permissions of all inbounds so far.
-    matchers: usize,
     plan: ProxyPlan,
 }
 
@@ -234,6 +233,7 @@ fn sidecar(world: &World, proxy: &Proxy, add_implicit: impl FnOnce(&mut Sidecar<
     identity.and_then(Result::err).into_iter().for_each(|message| sidecar.report(message));
     sidecar.check_egress();
     sidecar.report_refused_policies(&target);
+    sidecar.report_unwritable_logs(&target);
     let applications = sidecar.add_inbounds();
     sidecar.add_declared_outbounds();
     add_implicit(&mut sidecar);
@@ -285,7 +285,6 @@ impl<'a> Sidecar<'a> {
             bound_addresses,
             memory_usage: MemoryUsage::new(world.quotas(), proxy.reduction.as_ref()),
             log_bytes: 0,
-            matchers: 0,
             plan,
         };
         sidecar.plan.add_notes(proxy.key.mesh(), &sidecar.whole.notes);

@@ -254,6 +254,7 @@ impl Sidecar<'_> {
     /// used up their share of this proxy's memory.
     fn outbound_within_quotas(&mut self, destination: &Destination) -> Arc<Outbound> {
         let mut excluded = self.memory_usage.exhausted();
+        excluded.extend(self.reduced_accounts(&destination.service));
         let outbound = loop {
             let outbound = self.outbound_without(destination, &excluded);
             match self.memory_usage.charge(destination, &outbound.costs) {
@@ -270,6 +271,19 @@ impl Sidecar<'_> {
             }
         }
         outbound
+    }
+
+    /// Returns the accounts whose policies for `service` a reduced plan does not even evaluate.
+    fn reduced_accounts(&self, service: &str) -> BTreeSet<Account> {
+        let mut accounts = BTreeSet::new();
+        if self.proxy.reduction.is_some() {
+            let selection = self.policies.outbound(service, self.mesh);
+            for items in selection.charged_items(service, self.context()) {
+                accounts.extend(costs::accounts(items.policy, self.site()));
+            }
+            accounts.retain(|account| self.memory_usage.reduction_of(account).is_some());
+        }
+        accounts
     }
 
     fn site(&self) -> Site<'_> {
@@ -332,7 +346,7 @@ impl Sidecar<'_> {
         let listener = ListenerPlan {
             service,
             is_virtual: self.is_virtual(address),
-            denied_servers: outbound.inputs.external.denied(),
+            external_servers: outbound.inputs.external.servers.iter().copied().collect(),
             ..ListenerPlan::new(Direction::Outbound, address, handler)
         };
         let listener = self.world.cache().listeners.intern(&listener);

@@ -35,8 +35,8 @@ pub(crate) struct ListenerPlan {
     pub(crate) connection_limit: Option<Rate>,
     /// Whether it only gets connections from a [`Handler::Redirected`], and binds no port.
     pub(crate) is_virtual: bool,
-    /// For an outbound, a hash of the external destinations that the sidecar may not connect to, or 0.
-    pub(crate) denied_servers: u64,
+    /// For an outbound, the sorted hashes of the external services that the sidecar connects to itself.
+    pub(crate) external_servers: Vec<u64>,
     pub(crate) handler: Handler,
 }
 
@@ -53,7 +53,7 @@ impl ListenerPlan {
             tls: None,
             connection_limit: None,
             is_virtual: false,
-            denied_servers: 0,
+            external_servers: Vec::new(),
             handler,
         }
     }

@@ -47,6 +47,7 @@ fn meta(resource: &Resource) -> Value {
 
 /// Like [`meta`], but with only the first labels, because every rule repeats its origins.
 fn origin(policy: &Resource) -> Value {
+    higuma_meter::checkpoint();
     const MAX_LABELS: usize = 24;
 
     let key = &policy.key;
@@ -112,6 +113,7 @@ impl KindRules<'_> {
     }
 
     fn rule(&self, matchers: &[Matcher<'_>], effective: &Effective) -> Value {
+        higuma_meter::checkpoint();
         let origin: Value = self.origins(effective).collect();
         json!({"matchers": matchers, "conf": effective.conf, "origin": origin})
     }

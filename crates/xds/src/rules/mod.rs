@@ -69,6 +69,7 @@ fn with_report(mut entry: Value, report: &Report) -> Value {
 }
 
 fn setting(effective: &Effective) -> Value {
+    higuma_meter::checkpoint();
     let mut entry = json!({"type": effective.kind});
     match &effective.place {
         Place::Proxy | Place::Outbound | Place::Inbound(Client::Any) => {}
@@ -167,6 +168,7 @@ fn matches(rule: &RuleId) -> Value {
 }
 
 fn policy(name: &PolicyName) -> Value {
+    higuma_meter::checkpoint();
     json!(policy_ref(name))
 }
 

@@ -42,6 +42,7 @@ pub(super) fn covers(wider: &[Matcher<'_>], subset: &[Matcher<'_>]) -> bool {
 
 /// Returns disjoint subsets of the clients in `subset` that `other` does not match.
 fn subtract<'a>(mut subset: Subset<'a>, other: &[Matcher<'a>]) -> Vec<Subset<'a>> {
+    higuma_meter::checkpoint();
     if other.iter().any(|tag| decides(&subset, *tag) == Some(false)) {
         return vec![subset];
     }

@@ -1,16 +1,21 @@
 //! The proxies affected by a change. Only these are replanned.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use higuma_meter::{STEPS_PER_VALUE, Steps};
 use higuma_model::spec::METRICS_SERVICE;
 use higuma_model::vip::is_mesh_name;
-use higuma_model::{Key, Kind};
+use higuma_model::{Delta, Key, Kind};
 use higuma_policy::Policy;
 
 use super::scope::RouteReach;
 use super::service::ServiceDiff;
 use super::{MeshWorld, World};
+
+/// The work of finding out what one update affects in one mesh, which is about 100 ms. All meshes wait for
+/// it, so after that everything in the mesh counts as affected.
+pub(super) const MATCHING_STEPS: Steps = Steps(4 << 20);
 
 /// A mesh and one of its services.
 pub type ServiceKey = (Arc<str>, Arc<str>);
@@ -61,8 +66,29 @@ impl Affected {
     }
 }
 
-/// Records the effects of creating, updating or deleting a resource, other than service changes.
-pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &mut Affected) {
+/// Records the effects of creating, updating or deleting resources, other than service changes.
+pub(super) fn add_resources(delta: &Delta, before: &World, after: &World, affected: &mut Affected) {
+    let mut steps_by_mesh = BTreeMap::new();
+    let mut with_public_names = BTreeSet::new();
+    for key in delta.keys() {
+        if key.kind() == Kind::Vip {
+            with_public_names.extend(add_vip(key.name(), before, after, affected));
+        } else if key.kind().info().policy.is_none() {
+            add_resource(key, before, after, affected);
+        } else {
+            let steps = steps_by_mesh.entry(key.mesh()).or_insert(MATCHING_STEPS);
+            if steps.run(|| add_resource(key, before, after, affected)).is_none() {
+                affected.meshes.insert(key.mesh().into());
+            }
+        }
+    }
+
+    for mesh in with_public_names.iter().filter_map(|name| after.mesh(name)) {
+        affected.proxies.extend(mesh.scopes.keys().cloned());
+    }
+}
+
+fn add_resource(key: &Key, before: &World, after: &World, affected: &mut Affected) {
     let mesh = Arc::<str>::from(key.mesh());
     let meshes = (before.mesh(key.mesh()), after.mesh(key.mesh()));
     match key.kind() {
@@ -116,7 +142,6 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
                 after.meshes.iter().filter(|(_, mesh)| is_first_or_last && mesh.uses_egress());
             affected.meshes.extend(users.map(|(name, _)| name.clone()));
         }
-        Kind::Vip => add_vip(key.name(), before, after, affected),
         kind if kind.info().policy.is_some() => {
             let policies =
                 [meshes.0, meshes.1].map(|mesh| mesh.and_then(|mesh| mesh.policies.get(key)));
@@ -134,15 +159,18 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
     }
 }
 
-fn add_vip(name: &str, before: &World, after: &World, affected: &mut Affected) {
+/// Returns the meshes in which the name is public, so that every transparent proxy resolves it.
+fn add_vip(name: &str, before: &World, after: &World, affected: &mut Affected) -> Vec<String> {
+    let mut meshes = Vec::new();
     let vips = [before, after].map(|world| world.vips.get(name));
     if vips[0] == vips[1] {
-        return;
+        return meshes;
     }
+
     for vip in vips.into_iter().flatten() {
-        let meshes = vip.services.keys().filter(|_| !is_mesh_name(name));
-        let scopes = meshes.filter_map(|mesh| Some(&after.mesh(mesh)?.scopes));
-        affected.proxies.extend(scopes.flat_map(|scopes| scopes.keys().cloned()));
+        if !is_mesh_name(name) {
+            meshes.extend(vip.services.keys().cloned());
+        }
         affected.vip_meshes.extend(vip.services.keys().map(|mesh| Arc::from(mesh.as_str())));
         // An unowned VIP applies to any service with that host name.
         if vip.services.is_empty() {
@@ -150,6 +178,7 @@ fn add_vip(name: &str, before: &World, after: &World, affected: &mut Affected) {
         }
     }
     affected.ingresses = true;
+    meshes
 }
 
 /// Adds the proxies that a policy may configure.
@@ -158,6 +187,7 @@ fn add_policy_targets(world: &World, name: &Arc<str>, policy: &Policy, affected:
     affected.proxies.extend(world.egresses.iter().map(|egress| egress.key.clone()));
     // A route can bring another service into the scope of a transparent proxy.
     if policy.redirections().next().is_some() {
+        higuma_meter::charge(mesh.scopes.len() * STEPS_PER_VALUE);
         let reach = RouteReach::of(policy);
         let clients = mesh.scopes.iter().filter(|(_, scope)| reach.includes_client(scope));
         affected.proxies.extend(clients.map(|(key, _)| key.clone()));
@@ -182,6 +212,7 @@ fn add_policy_targets(world: &World, name: &Arc<str>, policy: &Policy, affected:
     };
     let candidates: Vec<&Key> = match sources {
         Some(services) => {
+            let services = BTreeSet::from_iter(services);
             services.into_iter().flat_map(|service| mesh.dataplanes_for(service)).collect()
         }
         None => mesh.dataplanes.keys().collect(),

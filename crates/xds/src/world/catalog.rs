@@ -19,6 +19,9 @@ const MAX_REMOTE_SETS: usize = 32;
 /// The same for pairs of a service tag and an ingress, of which one set is always read.
 const MAX_REMOTES: usize = 256;
 
+/// Maximum number of local instances of a MeshMultiZoneService's port, besides those of its largest MeshService.
+const MAX_COPIED_INSTANCES: usize = 512;
+
 /// Each port keeps its own list of instances, and one owner can decide both numbers. An instance can always
 /// belong to this many ports, and the instances of a mesh share the further ones.
 const GUARANTEED_PORTS: usize = 16;
@@ -202,11 +205,16 @@ impl Catalog {
 
     /// Returns the ports of the MeshMultiZoneServices that include a port of a MeshService.
     pub(super) fn including(&self, part: &ServicePort) -> Vec<Arc<str>> {
-        let all = self.find(Term::MultiZone).filter(|resource| {
-            matches!(&resource.backing, Backing::MultiZone(labels) if is_part(&part.meta, labels))
-        });
-        let ports = all.flat_map(|resource| &resource.ports);
-        ports.filter(|port| port.spec.port == part.spec.port).map(|port| port.id.clone()).collect()
+        let mut including = Vec::new();
+        for resource in self.find(Term::MultiZone) {
+            let Backing::MultiZone(labels) = &resource.backing else { continue };
+            for port in &resource.ports {
+                if port.spec.port == part.spec.port && is_part(&part.meta, labels) {
+                    including.push(port.id.clone());
+                }
+            }
+        }
+        including
     }
 
     /// Adds the services whose members are derived from those of `services`.
@@ -321,6 +329,12 @@ impl MeshWorld {
 
         let mut result = Ok(());
         for (id, instance) in candidates.iter().flat_map(|members| &members.instances) {
+            // This rules out most instances without a lookup of their Dataplanes.
+            if selector.dataplane_tags.as_ref().is_some_and(|tags| !includes(&instance.tags, tags))
+            {
+                continue;
+            }
+
             let select = |proxy: &Proxy<'_>, at: &Inbound<'_>| targeting(resource, proxy, at);
             for port in self.with_inbound((id, instance), select) {
                 if let Err(error) = self.join_port(port, id, instance) {
@@ -366,16 +380,20 @@ impl MeshWorld {
 
         let ports = self.catalog.parts(labels).flat_map(|part| &part.ports);
         let ports = ports.filter(|part| part.spec.port == port);
-        for part in ports.filter_map(|part| self.members.get(&part.id)) {
-            if members.instances.is_empty() {
-                members = Members { remotes: OrdMap::new(), ..part.clone() };
-            } else {
-                for (id, instance) in &part.instances {
-                    if !members.instances.contains_key(id) {
-                        members.insert(id.clone(), Instance::clone(instance));
-                    }
-                }
-            }
+        let parts = Vec::from_iter(ports.filter_map(|part| self.members.get(&part.id)));
+
+        // The instances of the largest part are shared, and the others are copied.
+        let mut by_size = parts.clone();
+        by_size.sort_by_key(|part| part.instances.len());
+        if let Some(largest) = by_size.pop() {
+            members = Members { remotes: OrdMap::new(), ..largest.clone() };
+        }
+        let others = by_size.into_iter().flat_map(|part| &part.instances);
+        for (id, instance) in others.take(MAX_COPIED_INSTANCES) {
+            members.insert(id.clone(), Instance::clone(instance));
+        }
+
+        for part in parts {
             for remote in part.remotes.values() {
                 remotes_by_zone.entry(&remote.zone).or_default().push(remote);
             }

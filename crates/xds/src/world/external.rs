@@ -1,13 +1,13 @@
 //! Servers outside the mesh. With a zone egress, their services have the egresses as instances.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use higuma_model::spec::{EGRESS_IDENTITY, PROTOCOL_TAG, SERVICE_TAG, Tags, ZONE_TAG};
 use higuma_model::{Backing, Key, Kind, holds_ca_key, is_internal_secret};
-use higuma_policy::plan::Access;
 use higuma_policy::services::{ExternalEndpoint, ExternalServers, Origination, Pem, Source};
-use higuma_policy::{Protocol, Selection};
+use higuma_policy::{NAMESPACE_LABEL, Protocol, Selection, Services as _};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -15,8 +15,9 @@ use rustls::sign::CertifiedKey;
 
 use super::MeshWorld;
 use super::egress::Egress;
-use super::permissions::PermissionCache;
+use super::permissions::{LazyAccess, PermissionCache};
 use super::service::{Instance, MAX_PORTS, Members, Service, ServiceFacts, includes};
+use crate::plan::policy_key;
 use crate::proxy::Problem;
 
 /// A MeshExternalService or an ExternalService.
@@ -32,7 +33,17 @@ pub(crate) struct External {
     pub(crate) tls: Result<Option<Arc<Origination<Pem>>>, Problem>,
     /// Its inbound policies, and the callers that they allow.
     pub(crate) selection: Selection,
-    pub(crate) access: Arc<Access>,
+    pub(crate) access: Arc<LazyAccess>,
+}
+
+/// What the external services of a mesh share during one update.
+#[derive(Default)]
+pub(super) struct ExternalCache {
+    permissions: PermissionCache,
+    /// Whether each Secret has the key of a CA.
+    ca_keys: HashMap<String, bool>,
+    /// Whether each CA bundle is valid.
+    bundles: HashMap<Pem, bool>,
 }
 
 impl External {
@@ -103,7 +114,7 @@ impl MeshWorld {
         &self,
         (mesh, zone): (&str, &str),
         service: &str,
-        cache: &mut PermissionCache,
+        cache: &mut ExternalCache,
     ) -> Vec<Arc<External>> {
         let mut external = |key: Key,
                             tags: Tags,
@@ -112,12 +123,15 @@ impl MeshWorld {
             let is_open = !self.mtls.sends_tls || selection.is_none() && !self.forbids_external();
             let selection = selection.unwrap_or_default();
             let access = if is_open {
-                Arc::new(Access::allow_all())
+                Arc::new(LazyAccess::allow_all())
             } else {
-                cache.access(self, service, &selection)
+                cache.permissions.access(service, &selection).clone()
             };
-            let tls =
-                servers.tls.as_ref().map(|tls| self.load(mesh, tls).map(Arc::new)).transpose();
+            let tls = servers
+                .tls
+                .as_ref()
+                .map(|tls| self.load(mesh, tls, cache).map(Arc::new))
+                .transpose();
             External {
                 tls: tls
                     .map_err(|reason| Problem::skipped(&key, format!("gets no traffic: {reason}"))),
@@ -151,6 +165,41 @@ impl MeshWorld {
         own.collect()
     }
 
+    /// Returns the problems of the namespaces' permissions for an ExternalService, which is in no namespace.
+    pub(super) fn skipped_permissions(&self, mesh: &str, zone: &str) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        if self.externals.is_empty() {
+            return problems;
+        }
+
+        for policy in self.policies.values() {
+            let Some(name) = policy.namespaced_permission_target() else { continue };
+            let Some(namespace) = policy.namespace().filter(|_| policy.reaches_zone(zone)) else {
+                continue;
+            };
+            let Some(external) = self.facts(name).and_then(|facts| facts.externals.first()) else {
+                continue;
+            };
+
+            // The name also stands for the namespace's own Service.
+            let prefix = Arc::<str>::from(format!("{name}_{namespace}_svc_"));
+            let is_own = self
+                .services
+                .get_next(&prefix)
+                .is_some_and(|(found, _)| found.starts_with(&*prefix))
+                || self.runs_in(name, namespace, None)
+                || external.tags.get(NAMESPACE_LABEL).is_some_and(|tag| tag == namespace);
+            if !is_own {
+                let message = format!(
+                    "ignored: {} belongs to no namespace, so only a policy for the whole mesh can select it",
+                    external.key
+                );
+                problems.push(Problem::skipped(&policy_key(mesh, policy.name()), message));
+            }
+        }
+        problems
+    }
+
     fn forbids_external(&self) -> bool {
         let routing = self.spec.as_ref().and_then(|mesh| mesh.routing.as_ref());
         routing.is_some_and(|routing| routing.default_forbid_mesh_external_service_access)
@@ -166,13 +215,22 @@ impl MeshWorld {
     }
 
     /// Reads the certificates and keys, and checks them as Envoy would. It would reject the whole update.
-    fn load(&self, mesh: &str, tls: &Origination<Source>) -> Result<Origination<Pem>, String> {
+    fn load(
+        &self,
+        mesh: &str,
+        tls: &Origination<Source>,
+        cache: &mut ExternalCache,
+    ) -> Result<Origination<Pem>, String> {
+        let ca_keys = RefCell::new(&mut cache.ca_keys);
+        let is_ca_key = |name: &str| {
+            *ca_keys.borrow_mut().entry(name.to_owned()).or_insert_with(|| self.is_ca_key(name))
+        };
         let tls = tls.load(|source| match source {
             Source::Inline(pem) => Ok(pem.clone()),
             Source::Secret(name) if is_internal_secret(&Key::new(Kind::Secret, mesh, name)) => {
                 Err(format!("the Secret {name} belongs to the control plane"))
             }
-            Source::Secret(name) if self.is_ca_key(name) => {
+            Source::Secret(name) if is_ca_key(name) => {
                 Err(format!("the Secret {name} has the key of a CA, which no proxy receives"))
             }
             Source::Secret(name) => self
@@ -184,7 +242,9 @@ impl MeshWorld {
         // Envoy also parses the other sections of a bundle.
         let sections = |Pem(pem): &Pem| String::from_utf8_lossy(pem).matches("-----BEGIN").count();
         let is_bundle = |ca: &Pem| certificates(ca).is_some_and(|all| all.len() == sections(ca));
-        if !tls.ca.iter().all(is_bundle) {
+        if let Some(ca) = &tls.ca
+            && !*cache.bundles.entry(ca.clone()).or_insert_with_key(is_bundle)
+        {
             return Err("caCert is not a list of certificates in PEM".to_owned());
         }
         if let Some([chain, key]) = &tls.client {

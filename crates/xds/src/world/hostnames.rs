@@ -16,6 +16,11 @@ use super::{MeshWorld, VipClaim, World};
 
 /// Maximum number of generated host names and ports of one service. Each is a listener.
 const MAX_HOSTS: usize = 256;
+/// A service can always have this many. Those of a mesh share as many more as the zone has VIPs.
+const GUARANTEED_HOSTS: usize = 16;
+const MAX_EXTRA_HOSTS: usize = vip::MAX_VIPS;
+/// How many tag sets are rendered for each host that a service can have. Many can yield the same.
+const RENDERINGS_PER_HOST: usize = 64;
 
 /// A host name and port that lead to a subset of a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +44,12 @@ impl HostClaim {
     /// Returns the service, or for a port its resource, that would hold the name.
     pub fn holder(&self) -> &str {
         holder(&self.service)
+    }
+}
+
+impl Service {
+    pub(super) fn extra_hosts(&self) -> usize {
+        self.hosts.len().saturating_sub(GUARANTEED_HOSTS)
     }
 }
 
@@ -137,6 +148,9 @@ impl World {
     }
 
     pub(super) fn hosts_of(&self, mesh: &MeshWorld, service: &Service) -> Vec<Host> {
+        let own = mesh.service(&service.name).map_or(0, |previous| previous.extra_hosts());
+        let limit = MAX_HOSTS.min(GUARANTEED_HOSTS + own + MAX_EXTRA_HOSTS - mesh.extra_hosts);
+
         let mut hosts = BTreeSet::new();
         if let Some(port) = &service.facts.port {
             let names = self.generate_hostnames(&service.settings.mesh, &port.meta);
@@ -150,19 +164,19 @@ impl World {
                 port: it.port,
                 tags: Tags::new(),
             }));
-            for outbound in mesh.virtual_outbounds.values() {
+
+            let found = mesh.virtual_outbounds.values().flat_map(|outbound| {
                 let external = service.facts.externals.iter().map(|external| &external.tags);
-                let found =
-                    service.all_tag_sets().chain(external).filter_map(|tags| outbound.apply(tags));
-                for (name, port, tags) in found {
-                    hosts.insert(Host { name: name.into(), port, tags });
-                    if hosts.len() > MAX_HOSTS {
-                        hosts.pop_last();
-                    }
+                service.all_tag_sets().chain(external).filter_map(|tags| outbound.apply(tags))
+            });
+            for (name, port, tags) in found.take(limit * RENDERINGS_PER_HOST) {
+                hosts.insert(Host { name: name.into(), port, tags });
+                if hosts.len() > limit {
+                    hosts.pop_last();
                 }
             }
         }
-        let mut hosts: Vec<_> = hosts.into_iter().take(MAX_HOSTS).collect();
+        let mut hosts: Vec<_> = hosts.into_iter().take(limit).collect();
         // Of several subsets for one address, the one with the most tags is used.
         hosts.sort_by_key(|host| std::cmp::Reverse(host.tags.len()));
         hosts

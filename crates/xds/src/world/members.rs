@@ -11,6 +11,10 @@ use super::MeshWorld;
 use super::scope::RouteReach;
 use super::service::{Members, includes};
 
+/// Every service has a copy of the first subsets of `*`, up to this many tags. It gets further ones only if it
+/// has such instances.
+const MAX_UNMATCHED_TAGS: usize = 16;
+
 impl MeshWorld {
     pub(super) fn is_empty(&self) -> bool {
         self.spec.is_none()
@@ -29,12 +33,10 @@ impl MeshWorld {
     }
 
     pub(super) fn update_members(&mut self, service: &Arc<str>, update: impl FnOnce(&mut Members)) {
-        let mut members = self.members.get(service).cloned().unwrap_or_default();
-        update(&mut members);
+        let members = self.members.entry(service.clone()).or_default();
+        update(members);
         if members.is_empty() || service.is_empty() {
             self.members.remove(service);
-        } else {
-            self.members.insert(service.clone(), members);
         }
     }
 
@@ -63,14 +65,21 @@ impl MeshWorld {
             range.take_while(move |((found, _), _)| *found == name).map(|((_, tags), _)| tags)
         };
 
-        // Every service would have a copy of a large one, and few have such instances.
-        let is_needed = |tags: &&Tags| {
+        let has_instances = |tags: &Tags| {
             let remote = members.remotes.values().flat_map(|remote| &remote.sets);
             let mut sets = members.sets.keys().chain(remote.map(|(set, _)| set));
-            tags.len() <= 2 || sets.any(|set| includes(set, tags))
+            sets.any(|set| includes(set, tags))
         };
-        let of_any = by_name(ANY_SERVICE.into()).filter(is_needed);
-        by_name(service.into()).chain(of_any).cloned().collect()
+
+        let mut subsets = BTreeSet::from_iter(by_name(service.into()).cloned());
+        let mut total_tags = 0;
+        for tags in by_name(ANY_SERVICE.into()) {
+            total_tags += tags.len();
+            if total_tags <= MAX_UNMATCHED_TAGS || has_instances(tags) {
+                subsets.insert(tags.clone());
+            }
+        }
+        subsets
     }
 }
 

@@ -45,6 +45,8 @@ pub(crate) struct MeshWorld {
     pub(super) ports_by_instance: OrdMap<InstanceId, Vec<Arc<str>>>,
     /// How many of those exceed what each instance is guaranteed.
     pub(super) extra_ports: usize,
+    /// The generated hosts that exceed what each service is guaranteed.
+    pub(super) extra_hosts: usize,
     /// Reference counts of the subsets that routes use as destinations.
     pub(super) route_subsets: OrdMap<(Arc<str>, Tags), usize>,
     /// Reference counts of the tag sets whose instances retries avoid.
@@ -183,6 +185,7 @@ impl MeshWorld {
         dataplane: &'a Dataplane,
     ) -> Proxy<'a> {
         static NO_LABELS: Labels = Labels::new();
+        higuma_meter::charge(higuma_meter::STEPS_PER_VALUE + dataplane.networking.inbound.len());
         let labels = self.labels.get(key).map_or(&NO_LABELS, |resource| &resource.labels);
         dataplane.to_proxy(self.name_of(key), zone, labels, self.metrics_tags.as_deref())
     }

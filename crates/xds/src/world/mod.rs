@@ -195,7 +195,10 @@ impl World {
     /// Returns the problems of the resources that are skipped for every proxy.
     pub fn skipped(&self) -> impl Iterator<Item = Problem> {
         let invalid = self.problems().filter(|problem| problem.impact == Impact::Skipped).cloned();
-        invalid.chain(self.meshes.values().flat_map(|mesh| mesh.skipped_trusts(&self.zone)))
+        let trusts = self.meshes.values().flat_map(|mesh| mesh.skipped_trusts(&self.zone));
+        let permissions =
+            self.meshes.iter().flat_map(|(name, mesh)| mesh.skipped_permissions(name, &self.zone));
+        invalid.chain(trusts).chain(permissions)
     }
 
     /// Returns a mesh's mTLS state. Proxies that accept or send mTLS need an

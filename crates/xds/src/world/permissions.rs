@@ -1,7 +1,7 @@
 //! The permissions that one update has evaluated. Thousands of services can have the same.
 
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use higuma_model::Key;
 use higuma_policy::plan::Access;
@@ -12,47 +12,76 @@ use super::MeshWorld;
 use super::service::InstanceId;
 use crate::cache::WeakSet;
 
-/// About as many tag sets as fit in one ingress. All ingresses of a zone should have the same.
-const MAX_SETS_PER_ZONE: usize = 10_000;
-
 /// Results for one mesh, which are valid while neither its policies nor its proxies change.
 #[derive(Default)]
 pub(super) struct PermissionCache {
-    access: HashMap<AccessKey, Arc<Access>>,
+    access: HashMap<AccessKey, Arc<LazyAccess>>,
     /// For each inbound of a local Dataplane.
     by_proxy: HashMap<Key, Vec<Selection>>,
     /// By the address of a tag set, because hashing a large one for each port would be slow.
-    by_address: HashMap<usize, Option<Selection>>,
-    by_zone: HashMap<Arc<str>, HashMap<Arc<Tags>, Selection>>,
+    by_address: HashMap<usize, Selection>,
+    by_tags: HashMap<Arc<Tags>, Selection>,
 }
 
-#[derive(PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct AccessKey {
-    selection: Selection,
+    permissions: Selection,
     /// The order of policies depends on whether the service is a port of a resource.
     is_port: bool,
 }
 
-impl PermissionCache {
-    /// Returns who may call `service`. Equal results share their memory, even between updates.
-    pub(super) fn access(
-        &mut self,
-        mesh: &MeshWorld,
-        service: &str,
-        selection: &Selection,
-    ) -> Arc<Access> {
+/// Permissions that are evaluated by whoever first needs them, which is usually a proxy's plan.
+#[derive(Debug)]
+pub(crate) struct LazyAccess {
+    /// `None` allows every caller.
+    key: Option<AccessKey>,
+    /// Any service with these permissions.
+    service: Arc<str>,
+    evaluated: OnceLock<Arc<Access>>,
+}
+
+impl LazyAccess {
+    pub(super) fn allow_all() -> Self {
+        Self { key: None, service: Arc::default(), evaluated: OnceLock::new() }
+    }
+
+    /// Returns who may call. Equal results share their memory, even between updates.
+    pub(crate) fn get(&self, mesh: &MeshWorld) -> &Arc<Access> {
         static SHARED: LazyLock<WeakSet<Access>> = LazyLock::new(WeakSet::default);
 
-        let evaluate = || {
+        self.evaluated.get_or_init(|| {
             let cx = Context { mesh: &mesh.context, services: mesh };
-            let access = selection.access(service, cx, &mut Report::default());
+            let access = match &self.key {
+                Some(key) => key.permissions.access(&self.service, cx, &mut Report::default()),
+                None => Access::allow_all(),
+            };
             SHARED.get_or_insert_with(&access, |known| *known == access, || access.clone())
-        };
+        })
+    }
+}
+
+impl PartialEq for LazyAccess {
+    fn eq(&self, other: &Self) -> bool {
+        self.key == other.key
+    }
+}
+
+impl Eq for LazyAccess {}
+
+impl PermissionCache {
+    /// Returns who may call `service`.
+    pub(super) fn access(&mut self, service: &str, selection: &Selection) -> &Arc<LazyAccess> {
         let key = AccessKey {
-            selection: selection.clone(),
+            permissions: selection.only_permissions(),
             is_port: ServiceId::parse(service).is_some(),
         };
-        self.access.entry(key).or_insert_with(evaluate).clone()
+        self.access.entry(key).or_insert_with_key(|key| {
+            Arc::new(LazyAccess {
+                key: Some(key.clone()),
+                service: service.into(),
+                evaluated: OnceLock::new(),
+            })
+        })
     }
 
     /// Selects the inbound policies of an instance of this `zone`. Returns `None` if it is no Dataplane's.
@@ -65,26 +94,19 @@ impl PermissionCache {
         let dataplane = mesh.dataplanes.get(key)?;
         let select_all = || {
             let proxy = mesh.proxy(zone, key, dataplane);
-            let selector = mesh.policies.selector(&proxy);
+            let selector = mesh.policies.inbound_selector(&proxy);
             (0..dataplane.networking.inbound.len()).map(|index| selector.inbound(index)).collect()
         };
         self.by_proxy.entry(key.clone()).or_insert_with(select_all).get(*index).cloned()
     }
 
-    /// Selects the inbound policies of another zone's instances. Returns `None` if that zone has too many
-    /// different ones.
-    pub(super) fn select_remote(
-        &mut self,
-        mesh: &MeshWorld,
-        zone: &Arc<str>,
-        tags: &Arc<Tags>,
-    ) -> Option<Selection> {
+    /// Selects the inbound policies of another zone's instances.
+    pub(super) fn select_remote(&mut self, mesh: &MeshWorld, tags: &Arc<Tags>) -> Selection {
         let select = || {
-            let known = self.by_zone.entry(zone.clone()).or_default();
-            if known.len() == MAX_SETS_PER_ZONE {
-                return known.get(tags).cloned();
-            }
-            Some(known.entry(tags.clone()).or_insert_with(|| mesh.select_by_tags("", tags)).clone())
+            self.by_tags
+                .entry(tags.clone())
+                .or_insert_with(|| mesh.select_by_tags("", tags))
+                .clone()
         };
         self.by_address.entry(Arc::as_ptr(tags).addr()).or_insert_with(select).clone()
     }

@@ -12,8 +12,7 @@ use imbl::OrdMap;
 
 use super::affected::{Affected, ServiceKey};
 use super::catalog::lookup_key;
-use super::external::add_egresses;
-use super::permissions::PermissionCache;
+use super::external::{ExternalCache, add_egresses};
 use super::service::{Service, ServiceDiff};
 use super::update::{decode, ignored};
 use super::{MeshWorld, World};
@@ -27,6 +26,8 @@ pub(super) struct Stale {
     pub(super) services: BTreeSet<ServiceKey>,
     /// Meshes of which all services are stale.
     pub(super) meshes: BTreeSet<Arc<str>>,
+    /// Meshes whose identities or collectors changed.
+    settings: BTreeSet<Arc<str>>,
     /// Meshes of which the external services are stale.
     externals: BTreeSet<Arc<str>>,
     /// The inbound policies that were added or removed, by mesh.
@@ -141,32 +142,25 @@ impl World {
                 set(&mut mesh.trusts, key, resource, |_, spec: MeshTrust| spec.trust_domain)
             }
             Kind::MeshIdentity => {
+                stale.settings.insert(name.clone());
                 stale.meshes.insert(name);
                 let named = |resource: &Resource, spec| (resource.name_at_owner().to_owned(), spec);
-                let result = set(&mut mesh.stored_identities, key, resource, named);
-                mesh.recompute();
-                result
+                set(&mut mesh.stored_identities, key, resource, named)
             }
             Kind::VirtualOutbound => {
                 stale.meshes.insert(name);
                 set(&mut mesh.virtual_outbounds, key, resource, |_, spec| Arc::new(spec))
             }
             _ => {
-                let result = set(
-                    &mut mesh.collectors,
-                    key,
-                    resource,
-                    |resource, spec: OpenTelemetryBackend| {
-                        let mut labels = resource.labels.clone();
-                        labels.insert(
-                            labels::DISPLAY_NAME.to_owned(),
-                            resource.name_at_owner().to_owned(),
-                        );
-                        (resource.created.0, (labels, spec.to_plan()))
-                    },
-                );
-                mesh.recompute();
-                result
+                stale.settings.insert(name);
+                set(&mut mesh.collectors, key, resource, |resource, spec: OpenTelemetryBackend| {
+                    let mut labels = resource.labels.clone();
+                    labels.insert(
+                        labels::DISPLAY_NAME.to_owned(),
+                        resource.name_at_owner().to_owned(),
+                    );
+                    (resource.created.0, (labels, spec.to_plan()))
+                })
             }
         }
     }
@@ -189,6 +183,12 @@ impl World {
 
     /// Rebuilds the stale services and returns the effects.
     pub(super) fn refresh(&mut self, mut stale: Stale) -> Affected {
+        for name in &stale.settings {
+            if let Some(mesh) = self.meshes.get_mut(name) {
+                mesh.recompute();
+            }
+        }
+
         let mut affected = Affected { services: stale.lookups.clone(), ..Affected::default() };
         let mut by_mesh = BTreeMap::<Arc<str>, BTreeSet<Arc<str>>>::new();
         for (mesh, service) in std::mem::take(&mut stale.services) {
@@ -209,7 +209,7 @@ impl World {
             let Some(mesh) = self.meshes.get_mut(&name) else { continue };
             mesh.catalog.add_dependents(&mut services);
             mesh.derive_members(&services);
-            let mut cache = PermissionCache::default();
+            let mut cache = ExternalCache::default();
             for service in services {
                 let key = (name.clone(), service);
                 self.rebuild(&key, &mut cache, &mut stale, &mut affected);
@@ -234,13 +234,14 @@ impl World {
     fn rebuild(
         &mut self,
         key: &ServiceKey,
-        cache: &mut PermissionCache,
+        cache: &mut ExternalCache,
         stale: &mut Stale,
         affected: &mut Affected,
     ) {
         let (name, service) = key;
         let Some(mesh) = self.meshes.get(name) else { return };
-        let (before, after) = (mesh.services.get(service).cloned(), self.build(key, mesh, cache));
+        let before = mesh.services.get(service).cloned();
+        let after = self.build(key, mesh, cache);
         let diff = ServiceDiff::between(before.as_deref(), after.as_ref());
         if diff == ServiceDiff::NONE {
             return;
@@ -254,6 +255,8 @@ impl World {
         self.replace_host_claims(before.as_deref(), after.as_ref());
         affected.add_service(key.clone(), diff);
         let Some(mesh) = self.meshes.get_mut(name) else { return };
+        mesh.extra_hosts -= before.as_deref().map_or(0, Service::extra_hosts);
+        mesh.extra_hosts += after.as_ref().map_or(0, Service::extra_hosts);
         match after {
             Some(after) => mesh.services.insert(service.clone(), Arc::new(after)),
             None => mesh.services.remove(service),
@@ -265,7 +268,7 @@ impl World {
         &self,
         (mesh_name, name): &ServiceKey,
         mesh: &MeshWorld,
-        cache: &mut PermissionCache,
+        cache: &mut ExternalCache,
     ) -> Option<Service> {
         let (settings, omitted) = (self.settings(mesh_name, mesh), mesh.omitted_hosts.clone());
         let externals = mesh.externals_of((mesh_name, &self.zone), name, cache);

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
+use higuma_meter::{STEPS_PER_VALUE, Steps};
 use higuma_model::spec::{Dataplane, MeshServicesMode, SERVICE_TAG, Tags, ZONE_TAG};
 use higuma_model::{Backing, Key, vip};
 use higuma_policy::plan::{Access, Caller, Client};
@@ -16,7 +17,7 @@ use higuma_policy::{
 };
 use imbl::OrdMap;
 
-use super::affected::{Affected, ServiceKey};
+use super::affected::{Affected, MATCHING_STEPS};
 use super::permissions::PermissionCache;
 use super::refresh::Stale;
 use super::service::Members;
@@ -26,20 +27,16 @@ use super::{MeshWorld, World};
 const MAX_PUBLISHED_CALLERS: usize = 32;
 const MAX_PUBLISHED_CALLER_BYTES: usize = 4 << 10;
 
-/// If more inbound policies change at once, all callers are recomputed instead of matching each.
-const MAX_MATCHED_POLICIES: usize = 16;
-
 /// Larger permissions are taken to allow every caller, because each service would keep a copy of them.
 const MAX_SCOPING_PERMISSION_BYTES: usize = 16 << 10;
 
-/// A service is also taken to allow every caller if its distinct permissions have more matchers, or if
-/// selecting them would compare more pairs of a policy and an inbound.
+/// A service is also taken to allow every caller if its distinct permissions have more matchers.
 const MAX_SCOPING_MATCHERS: usize = 1024;
-const MAX_SCOPING_COMPARISONS: usize = 500_000;
 
-/// If more services of a mesh change at once, all its transparent proxies are replanned instead of
-/// matching each against each service.
-const MAX_MATCHED_SERVICES: usize = 64;
+/// The same if finding its callers takes too many steps. In one update, the services of a mesh each have an
+/// equal part of `SCOPING_STEPS`, about a second in total, and share as many again.
+const SCOPING_STEPS: u64 = 32 << 20;
+const MAX_STEPS_PER_SERVICE: u64 = 2 << 20;
 
 /// A service with more backends in one owner's routes, or with more producers, is taken to be reachable, instead of checking each.
 const MAX_CHECKED_BACKENDS: usize = 64;
@@ -73,6 +70,17 @@ impl RouteReach {
         Destination::namespace_of(service) == Some(namespace)
             || mesh.runs_in(service, namespace, None)
     }
+}
+
+/// What an update has changed in one mesh.
+#[derive(Default)]
+struct StaleScopes<'a> {
+    /// The services whose callers may have changed.
+    services: BTreeSet<Arc<str>>,
+    /// Those with other host names or ports.
+    renamed: Vec<&'a str>,
+    /// The inbound policies that were added or removed.
+    permissions: Vec<&'a Policy>,
 }
 
 /// The previous callers of a service, or `None` if it did not exist.
@@ -155,6 +163,7 @@ impl Callers {
     }
 
     fn includes(&self, mesh: &str, caller: &Caller) -> bool {
+        higuma_meter::charge(2 * caller.len());
         let is_in = |names: &BTreeSet<String>| {
             let mut services = caller.iter().filter(|(key, _)| key == SERVICE_TAG);
             names.contains(ANY_SERVICE) || services.any(|(_, service)| names.contains(service))
@@ -193,7 +202,9 @@ impl MeshWorld {
     }
 
     fn reaches(&self, mesh: &str, scope: &Scope, service: &str) -> bool {
+        higuma_meter::checkpoint();
         let allows = |to: &str| {
+            higuma_meter::checkpoint();
             self.callers.get(to).is_some_and(|callers| callers.includes(mesh, &scope.caller))
         };
         let allows_backend = |backend: &BackendName| match backend {
@@ -240,6 +251,7 @@ impl MeshWorld {
             backends.len() > MAX_CHECKED_BACKENDS || backends.keys().any(&is_wanted)
         };
         for name in Destination::names(service).chain([ANY_SERVICE.into()]) {
+            higuma_meter::checkpoint();
             let name = Arc::<str>::from(name);
             let own = client.namespace.clone().map(RouteReach::FromNamespace);
             for reach in own.into_iter().chain([RouteReach::Mesh]) {
@@ -252,6 +264,7 @@ impl MeshWorld {
             let producers =
                 self.route_backends.range(first..).take_while(|((called, _), _)| *called == name);
             for (index, ((_, reach), backends)) in producers.enumerate() {
+                higuma_meter::checkpoint();
                 if index == MAX_CHECKED_BACKENDS
                     || reach.includes_service(self, service) && has_wanted(backends)
                 {
@@ -269,7 +282,7 @@ impl MeshWorld {
         cache: &mut PermissionCache,
     ) -> Arc<Access> {
         if is_used_for_scoping(selection) {
-            cache.access(self, service, selection)
+            cache.access(service, selection).get(self).clone()
         } else {
             Arc::new(Access::allow_all())
         }
@@ -277,7 +290,7 @@ impl MeshWorld {
 
     /// Selects the inbound policies of an instance of which only the tags are known.
     pub(crate) fn select_by_tags(&self, zone: &str, tags: &Tags) -> Selection {
-        with_proxy(zone, tags, |proxy| self.policies.selector(proxy).inbound(0))
+        with_proxy(zone, tags, |proxy| self.policies.inbound_selector(proxy).inbound(0))
     }
 
     /// Returns the tags that a service without instances is expected to have.
@@ -287,6 +300,8 @@ impl MeshWorld {
             Some(Backing::Remote { tags, .. }) => tags.clone(),
             _ => Tags::new(),
         };
+        higuma_meter::charge(tags.len() * STEPS_PER_VALUE);
+
         let name = ServiceId::parse(service).map_or(service, |id| id.name);
         tags.entry(SERVICE_TAG.to_owned()).or_insert_with(|| name.to_owned());
         tags
@@ -310,6 +325,7 @@ impl MeshWorld {
 
     /// Returns the one service that a matcher requires, or [`ANY_SERVICE`].
     fn calling_service(&self, client: &Client) -> String {
+        higuma_meter::checkpoint();
         let service = match client {
             Client::Tagged(tags) => tags.get(SERVICE_TAG).map(String::as_str),
             // The ID from a MeshIdentity says nothing about the service.
@@ -321,14 +337,6 @@ impl MeshWorld {
         service.unwrap_or(ANY_SERVICE).to_owned()
     }
 
-    /// Estimates the work of selecting the inbound policies of all members.
-    fn comparisons(&self, members: &Members) -> usize {
-        let dataplanes = members.instances.keys().filter_map(|(key, _)| self.dataplanes.get(key));
-        let local: usize = dataplanes.map(|dataplane| dataplane.networking.inbound.len()).sum();
-        let remote: usize = members.remotes.values().map(|remote| remote.sets.len()).sum();
-        (local + remote) * self.policies.inbound_count()
-    }
-
     fn compute_callers(&self, zone: &str, service: &str, cache: &mut PermissionCache) -> Callers {
         let mut callers = Callers::default();
         if !self.is_strict() {
@@ -336,14 +344,12 @@ impl MeshWorld {
         }
         let (none, mut selections) = (Members::default(), Vec::<Selection>::new());
         let members = self.members.get(service).unwrap_or(&none);
-        if self.comparisons(members) > MAX_SCOPING_COMPARISONS {
-            return Callers::everyone();
-        }
 
         let mut seen = HashSet::new();
         let mut published = HashSet::new();
         for (id, instance) in &members.instances {
             let Some(selection) = cache.select_local(self, zone, id) else { continue };
+            higuma_meter::charge(selection.policies().count() + instance.tags.len());
             if !seen.insert((selection.clone(), &instance.tags)) {
                 continue;
             }
@@ -359,9 +365,8 @@ impl MeshWorld {
         }
         for remote in members.remotes.values() {
             for (tags, _) in &remote.sets {
-                let Some(selection) = cache.select_remote(self, &remote.zone, tags) else {
-                    return Callers::everyone();
-                };
+                let selection = cache.select_remote(self, tags);
+                higuma_meter::charge(STEPS_PER_VALUE + selection.policies().count());
                 selections.push(selection);
             }
             if callers.remote.len() > 2 * MAX_PUBLISHED_CALLERS {
@@ -380,7 +385,7 @@ impl MeshWorld {
             selections.iter().map(|selection| self.scoping_access(service, selection, cache));
         let of_externals = externals.iter().map(|external| {
             if is_used_for_scoping(&external.selection) {
-                external.access.clone()
+                external.access.get(self).clone()
             } else {
                 Arc::new(Access::allow_all())
             }
@@ -412,6 +417,7 @@ fn is_used_for_scoping(selection: &Selection) -> bool {
 
 /// Calls `select` with a proxy of which only the tags of one inbound are known.
 fn with_proxy<T>(zone: &str, tags: &Tags, select: impl FnOnce(&Proxy<'_>) -> T) -> T {
+    higuma_meter::checkpoint();
     let labels = [NAMESPACE_LABEL, ZONE_TAG].into_iter();
     let labels: Labels =
         labels.filter_map(|key| Some((key.to_owned(), tags.get(key)?.clone()))).collect();
@@ -432,47 +438,91 @@ impl World {
         if !stale.is_initial && !stale.hostnames.is_empty() {
             renamed.extend(self.claimants(&stale.hostnames));
         }
-        let mut services: BTreeSet<ServiceKey> = stale.services.union(&renamed).cloned().collect();
-        let mut meshes = stale.meshes.clone();
-        for (name, policy) in &stale.permissions {
-            let Some(mesh) = self.mesh(name).filter(|mesh| mesh.is_strict()) else { continue };
-            if stale.permissions.len() > MAX_MATCHED_POLICIES {
-                meshes.insert(name.clone());
-                continue;
-            }
-            let selected =
-                mesh.callers.keys().filter(|to| mesh.is_selected(&self.zone, to, policy));
-            services.extend(selected.map(|service| (name.clone(), service.clone())));
-        }
-        for name in &meshes {
-            let known = self.mesh(name).into_iter().flat_map(|mesh| mesh.callers.keys().cloned());
-            let owners = self.vips.values().filter_map(|vip| vip.services.get(&**name));
-            let all = known.chain(owners.map(|owner| owner.as_str().into()));
-            services.extend(all.map(|service| (name.clone(), service)));
-        }
 
-        let mut changes = BTreeMap::<&Arc<str>, Vec<ServiceChange<'_>>>::new();
-        let mut caches = BTreeMap::<&str, PermissionCache>::new();
-        for (mesh, service) in &services {
-            if let Some(before) =
-                self.refresh_callers(mesh, service, caches.entry(mesh).or_default())
-            {
-                changes.entry(mesh).or_default().push(ServiceChange::Callers { service, before });
-            }
-        }
-        if stale.is_initial {
-            return;
+        let mut by_mesh = BTreeMap::<&Arc<str>, StaleScopes<'_>>::new();
+        for (mesh, service) in stale.services.union(&renamed) {
+            by_mesh.entry(mesh).or_default().services.insert(service.clone());
         }
         for (mesh, service) in &renamed {
-            changes.entry(mesh).or_default().push(ServiceChange::Names { service });
+            by_mesh.entry(mesh).or_default().renamed.push(service);
+        }
+        for (mesh, policy) in &stale.permissions {
+            by_mesh.entry(mesh).or_default().permissions.push(policy);
+        }
+        for mesh in &stale.meshes {
+            by_mesh.entry(mesh).or_default().services.extend(self.scoped_services(mesh));
         }
 
-        for (name, changes) in changes {
-            if changes.len() > MAX_MATCHED_SERVICES {
-                let scopes = self.mesh(name).into_iter().flat_map(|mesh| mesh.scopes.keys());
-                affected.proxies.extend(scopes.cloned());
-                continue;
+        for (mesh, StaleScopes { mut services, renamed, permissions }) in by_mesh {
+            if !stale.meshes.contains(mesh) {
+                services.extend(self.selected_services(mesh, &permissions));
             }
+
+            let mut changes = self.refresh_all_callers(mesh, &services);
+            changes.extend(renamed.into_iter().map(|service| ServiceChange::Names { service }));
+            if !stale.is_initial {
+                self.add_affected_clients(mesh, changes, affected);
+            }
+        }
+    }
+
+    /// Returns the services of a mesh that have callers or hold a host name.
+    fn scoped_services(&self, name: &str) -> Vec<Arc<str>> {
+        let known = self.mesh(name).into_iter().flat_map(|mesh| mesh.callers.keys().cloned());
+        let owners = self.vips.values().filter_map(|vip| vip.services.get(name));
+        known.chain(owners.map(|owner| owner.as_str().into())).collect()
+    }
+
+    /// Returns the services of a mesh whose callers `policies` may decide.
+    fn selected_services(&self, name: &str, policies: &[&Policy]) -> Vec<Arc<str>> {
+        let Some(mesh) = self.mesh(name).filter(|mesh| mesh.is_strict() && !policies.is_empty())
+        else {
+            return Vec::new();
+        };
+
+        let is_selected = |service: &&Arc<str>| {
+            policies.iter().any(|policy| mesh.is_selected(&self.zone, service, policy))
+        };
+        let mut steps = MATCHING_STEPS;
+        let selected = steps.run(|| mesh.callers.keys().filter(is_selected).cloned().collect());
+        selected.unwrap_or_else(|| self.scoped_services(name))
+    }
+
+    /// Recomputes the callers of some services of a mesh, and returns the changes.
+    fn refresh_all_callers<'a>(
+        &mut self,
+        mesh: &str,
+        services: &'a BTreeSet<Arc<str>>,
+    ) -> Vec<ServiceChange<'a>> {
+        let guaranteed = SCOPING_STEPS / services.len().max(1) as u64;
+        let mut available = SCOPING_STEPS;
+        let mut cache = PermissionCache::default();
+
+        let mut changes = Vec::new();
+        for service in services {
+            available += guaranteed;
+            let mut steps = Steps(available.min(MAX_STEPS_PER_SERVICE));
+            available -= steps.0;
+
+            if let Some(before) = self.refresh_callers(mesh, service, &mut steps, &mut cache) {
+                changes.push(ServiceChange::Callers { service, before });
+            }
+            available += steps.0;
+        }
+        changes
+    }
+
+    /// Adds the transparent proxies of a mesh that `changes` may affect.
+    fn add_affected_clients(
+        &self,
+        name: &str,
+        changes: Vec<ServiceChange<'_>>,
+        affected: &mut Affected,
+    ) {
+        let Some(mesh) = self.mesh(name) else { return };
+
+        let mut steps = MATCHING_STEPS;
+        let matched = steps.run(|| {
             for change in changes {
                 match change {
                     ServiceChange::Callers { service, before } => {
@@ -481,6 +531,9 @@ impl World {
                     ServiceChange::Names { service } => self.add_clients(name, service, affected),
                 }
             }
+        });
+        if matched.is_none() {
+            affected.proxies.extend(mesh.scopes.keys().cloned());
         }
     }
 
@@ -489,12 +542,17 @@ impl World {
         &mut self,
         name: &str,
         service: &Arc<str>,
+        steps: &mut Steps,
         cache: &mut PermissionCache,
     ) -> Option<Replaced> {
         let has_vip = vip::names(service).any(|host| self.held_vip(name, service, &host).is_some());
         let mesh = self.meshes.get_mut(name)?;
         let exists = mesh.services.contains_key(service) || has_vip && mesh.spec.is_some();
-        match exists.then(|| Arc::new(mesh.compute_callers(&self.zone, service, cache))) {
+        let compute = || {
+            let callers = steps.run(|| mesh.compute_callers(&self.zone, service, cache));
+            Arc::new(callers.unwrap_or_else(Callers::everyone))
+        };
+        match exists.then(compute) {
             after if after.as_ref() == mesh.callers.get(service) => None,
             Some(after) => Some(mesh.callers.insert(service.clone(), after)),
             None => Some(mesh.callers.remove(service)),
@@ -513,6 +571,7 @@ impl World {
         let is_new_or_gone = before.is_some() != after.is_some();
         let is_routed = |scope: &Scope| mesh.may_redirect(scope, service, |_| true);
         let is_changed = |scope: &Scope| {
+            higuma_meter::checkpoint();
             let allows =
                 |all: Option<&Callers>| all.is_some_and(|all| all.includes(name, &scope.caller));
             // Even if a list decides on this service, it may be the backend of another.

@@ -253,6 +253,7 @@ pub(super) fn protocol_of(tags: &Tags) -> Protocol {
 
 /// Returns whether `tags` contains every tag in `selector`.
 pub(crate) fn includes(tags: &Tags, selector: &Tags) -> bool {
+    higuma_meter::charge(1 + selector.len());
     selector.iter().all(|(key, value)| tags.get(key) == Some(value))
 }
 

@@ -23,14 +23,20 @@ impl World {
     pub(super) fn apply(&mut self, delta: &Delta) -> Affected {
         let before = self.clone();
         let mut affected = self.index(delta);
-        for key in delta.keys() {
-            affected::add_resource(key, &before, self, &mut affected);
-        }
+        affected::add_resources(delta, &before, self, &mut affected);
         affected
     }
 
     /// Applies a delta and returns only the effects of service changes.
     pub(super) fn index(&mut self, delta: &Delta) -> Affected {
+        // The size of an index follows from the stored state, and must not fail the request that builds it.
+        higuma_meter::exempt(|| {
+            let stale = self.replace_resources(delta);
+            self.refresh(stale)
+        })
+    }
+
+    fn replace_resources(&mut self, delta: &Delta) -> Stale {
         let mut stale = Stale::default();
         stale.is_initial = self.meshes.is_empty();
         let removed = delta.removed.iter().map(|resource| (&resource.key, None));
@@ -61,7 +67,7 @@ impl World {
             };
             self.set_problems(key, result.err().into_iter().collect());
         }
-        self.refresh(stale)
+        stale
     }
 
     fn insert(&mut self, resource: &Arc<Resource>, stale: &mut Stale) -> Result<(), Problem> {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use higuma_model::{Account, Key, Kind, Loopback, Owner, QuotaScope, Quotas};
-use higuma_xds::{Footprint, Impact, Proxy, ProxyConfig, ResourceType, World};
+use higuma_meter::Limits;
+use higuma_model::{Account, Delta, Key, Kind, Loopback, Owner, QuotaScope, Quotas};
+use higuma_xds::{Footprint, Impact, Proxy, ProxyConfig, Reduction, ResourceType, World};
 use serde_json::{Value, json};
 
 use crate::cases;
@@ -27,14 +28,28 @@ networking:
 
 /// Configures `web`, which calls a service of the namespace `evil`.
 fn configure(documents: impl IntoIterator<Item = Value>) -> ProxyConfig {
+    configure_within(Limits::UNLIMITED, documents)
+}
+
+/// The same, but reduces the plan until it fits in `limits`.
+fn configure_within(limits: Limits, documents: impl IntoIterator<Item = Value>) -> ProxyConfig {
     let mut manifests = vec![MESH.to_owned(), pod(0).to_string()];
     manifests.extend(documents.into_iter().map(|document| document.to_string()));
     let snapshot = cases::snapshot(&cases::resources(&manifests.join("\n---\n")));
 
     let world = World::new(cases::ZONE, Loopback::Denied, &snapshot);
     assert_eq!(world.problems().next(), None);
-    let proxy = Proxy::new(Key::new(Kind::Dataplane, "default", "web"), cases::ZONE.into());
-    higuma_xds::configure(&world, &proxy, cases::identity())
+    let mut proxy = Proxy::new(Key::new(Kind::Dataplane, "default", "web"), cases::ZONE.into());
+    let identity = cases::identity();
+    loop {
+        match limits.run(|| higuma_xds::configure(&world, &proxy, identity)) {
+            Ok(configured) => return configured,
+            Err(error) => {
+                let next = Reduction::next(proxy.reduction.as_ref(), error.to_string(), None);
+                proxy.reduction = Some(next.expect("a reduced plan fits"));
+            }
+        }
+    }
 }
 
 fn skipped(configured: &ProxyConfig) -> Vec<&str> {
@@ -199,8 +214,7 @@ fn route_of_a_namespace_adds_no_services_to_other_proxies() {
         "type": "ClusterService", "name": "db.bank", "addresses": ["10.96.0.1"],
         "ports": [{"port": 80, "service": "db_bank_svc_80"}],
     });
-    let mtls = json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]});
-    let mesh = json!({"type": "Mesh", "name": "default", "mtls": mtls});
+    let mesh = mtls_mesh();
 
     let open = json!({"kind": "MeshService", "name": SERVICE});
     let allow = json!({"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}});
@@ -267,13 +281,93 @@ fn large_policy_cannot_be_multiplied_by_inbounds() {
             Value::from_iter((0..4).map(|number| json!({"type": "File", "file": file(number)})));
         policy("MeshAccessLog", name, json!({"rules": [{"default": {"backends": backends}}]}))
     };
-    assert_eq!(skipped(&configure([log("large", 8000)])), [""; 0]);
+    let limits = Limits { memory: 4 << 20, ..Limits::UNLIMITED };
+    assert_eq!(skipped(&configure_within(limits, [log("large", 8000)])), [""; 0]);
 
-    let mut web = pod(1);
+    // A namespace cannot use its own policies to shed those of the mesh.
+    let own = in_namespace("shop", log("large", 8000));
+    let configured = configure_within(limits, [wide_web(), own, log("audit", 2100)]);
+    assert_eq!(skipped(&configured), ["large"]);
+
+    let configured = configure_within(
+        limits,
+        [wide_web(), log("large", 8000), log("larger", 8001), log("small", 10)],
+    );
+    assert_eq!(skipped(&configured), ["large", "larger"]);
+}
+
+/// Returns `web` with 128 inbounds.
+fn wide_web() -> Value {
+    let mut web = in_namespace("shop", pod(1));
     web["name"] = "web".into();
     web["networking"]["inbound"] =
         (1..=128).map(|port| json!({"port": port, "tags": {"kuma.io/service": "web"}})).collect();
-    assert_eq!(skipped(&configure([web, log("large", 8000), log("small", 10)])), ["large"]);
+    web
+}
+
+fn mtls_mesh() -> Value {
+    let mtls = json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]});
+    json!({"type": "Mesh", "name": "default", "mtls": mtls})
+}
+
+#[test]
+fn inbound_denies_all_calls_if_a_permission_is_skipped() {
+    let deny = |number| json!({"targetRef": {"kind": "MeshService", "name": format!("c{number:0200}")}, "default": {"action": "Deny"}});
+    let large = policy(
+        "MeshTrafficPermission",
+        "large",
+        json!({"from": Value::from_iter((0..500).map(deny))}),
+    );
+    let allow = json!({"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}});
+    let open = policy("MeshTrafficPermission", "open", json!({"from": [allow]}));
+
+    let limits = Limits { memory: 8 << 20, ..Limits::UNLIMITED };
+    let configured =
+        configure_within(limits, [mtls_mesh(), wide_web(), open, in_namespace("shop", large)]);
+    assert_eq!(skipped(&configured), ["large"]);
+    assert_eq!(configured.config, configure([mtls_mesh(), wide_web()]).config);
+}
+
+#[test]
+fn namespace_cannot_displace_the_rate_limits_of_its_mesh() {
+    let limits = |name: &str, rules: usize| {
+        let conf = json!({"local": {"http": {"requestRate": {"num": 1, "interval": "1s"}}}});
+        let rule = |rule| {
+            let id = |client| json!({"spiffeID": {"type": "Exact", "value": format!("spiffe://default/{name}-{rule}-{client}")}});
+            json!({"matches": Value::from_iter((0..30).map(id)), "default": conf})
+        };
+        policy("MeshRateLimit", name, json!({"rules": Value::from_iter((0..rules).map(rule))}))
+    };
+
+    let configured = configure([limits("system", 1), in_namespace("shop", limits("own", 20))]);
+    assert_eq!(skipped(&configured), ["own"]);
+    assert_eq!(configured.config, configure([limits("system", 1)]).config);
+}
+
+#[test]
+fn index_stops_matching_an_expensive_policy() {
+    let snapshot = |documents: &[Value]| {
+        let resources = documents.iter().flat_map(|it| cases::resources(&it.to_string()));
+        cases::snapshot(&Vec::from_iter(resources))
+    };
+    let before = snapshot(&Vec::from_iter((0..1000).map(pod).chain([mtls_mesh()])));
+
+    for (selectors, affects_all) in [(1, false), (3000, true)] {
+        let selector = |number| json!({"match": {"kuma.io/service": SERVICE, "version": format!("v{number}")}});
+        let added = snapshot(&[json!({
+            "type": "TrafficPermission", "mesh": "default", "name": "unmatched",
+            "sources": [selector(0)],
+            "destinations": Value::from_iter((0..selectors).map(selector)),
+        })]);
+        let mut after = before.clone();
+        for resource in added.iter() {
+            after.put(resource.clone());
+        }
+
+        let mut world = World::new(cases::ZONE, Loopback::Denied, &before);
+        let delta = Delta { upserts: added.iter().cloned().collect(), removed: Vec::new() };
+        assert_eq!(world.update(&after, &delta).meshes.contains("default"), affects_all);
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Early removal of silent proxies with revoked credentials, so that they are not kept as a last
 //! resort. Only the replica that held the stream knows the credential. Performs no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use higuma_model::spec::Presence;
 use higuma_model::{Check, Key, Operation, Snapshot};
@@ -40,11 +40,18 @@ impl DepartedProxies {
                 presence.is_some_and(|presence| presence.stream != format_stream_id(proxy.stream));
             snapshot.get(key).is_some() && !has_moved
         });
+
+        let mut deleted = BTreeSet::new();
+        for operation in &plan.operations {
+            if let Operation::Delete(key) = operation {
+                deleted.insert(key.clone());
+            }
+        }
         for (key, proxy) in &self.proxies {
             let Some(stored) = snapshot.get(key).filter(|stored| stored.is_silent()) else {
                 continue;
             };
-            if is_revoked(proxy) && !plan.operations.contains(&Operation::Delete(key.clone())) {
+            if is_revoked(proxy) && !deleted.contains(key) {
                 plan.checks
                     .push(Check::Unchanged { key: key.clone(), modified_at: stored.modified_at });
                 plan.operations.extend([key.clone(), insight_key(key)].map(Operation::Delete));

@@ -17,7 +17,7 @@ impl ProxyStream {
         // Other proxies may have made room.
         let is_reduced = self.proxy.reduction.is_some();
         if due || is_reduced || self.withheld || self.skew != self.current_skew() {
-            self.in_turn(Self::generate).await;
+            self.generate().await;
         }
         // The proxy's clock may have been set since it was read. A new stream brings a new reading.
         let stale = self.connection.clock().filter(|clock| clock.is_stale());
@@ -39,7 +39,10 @@ impl ProxyStream {
 
     /// Generates the configuration with the proxy's certificates. Also returns why any could not be issued.
     pub(super) fn configure(&mut self, view: &View) -> (ProxyConfig, Vec<String>) {
-        let (previous, conditions) = (std::mem::take(&mut self.credentials), self.conditions());
+        // The previous credentials must survive an interrupted plan.
+        let previous = &self.credentials;
+        let mut credentials = Vec::new();
+        let conditions = self.conditions();
         let (mut errors, Proxy { key, zone, .. }) = (Vec::new(), &self.proxy);
         self.withheld = false;
         let configured = configure_with(&view.world, &self.proxy, |mesh| {
@@ -64,10 +67,12 @@ impl ProxyStream {
                 credential.identity = retained;
             }
             let identity = retained.or_else(|| Some(credential.as_ref()?.identity.clone()));
-            self.credentials.reserve_exact(1);
-            self.credentials.extend(credential.map(|credential| (mesh.clone(), credential)));
+            credentials.reserve_exact(1);
+            credentials.extend(credential.map(|credential| (mesh.clone(), credential)));
             identity.unwrap_or_default()
         });
+
+        self.credentials = credentials;
         self.agent
             .set_certificate(self.credentials.first().map(|(_, it)| &it.identity.cert_chain_pem));
         (configured, errors)

@@ -81,6 +81,7 @@
     spec:
       targetRef: *web
       to: [{targetRef: {kind: Mesh}, default: {backends: [{type: File, file: {path: /absent/patched.log}}]}}]
+  skipped: true
   problem: /absent/patched.log is skipped
   changes:
   - {call: web admin, expect: response.server=patched}

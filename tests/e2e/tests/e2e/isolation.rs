@@ -1,6 +1,8 @@
 //! What roles, zones and policies cannot do to others.
 
 use higuma_e2e::*;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use crate::support::*;
 
@@ -94,6 +96,8 @@ async fn role_is_limited_by_capabilities_and_quotas() -> Result<()> {
     let secret = "{type: Secret, name: password, data: YQ==}";
     lab.apply(secret).await?;
     assert_omits(&apply_as_ann(secret).ok().await?.stdout, "unchanged");
+    let plan = lab.cli("plan -f - -o json --token-file ann").stdin(secret).run().await?;
+    assert!(plan.stdout.contains("only administrators can read"), "{plan}");
 
     apply_as_ann(&large_policy("first")).ok().await?;
     apply_as_ann(&large_policy("second")).fails(1, "--quota mesh/default.policies=LIMIT").await?;
@@ -308,9 +312,29 @@ async fn revocation_closes_open_connections() -> Result<()> {
     // A proxy with a revoked token would never learn of a later denial.
     assert_closes(&lab, "db", lab.cli("token revoke --file proxies/db.token").ok()).await?;
 
+    // Neither would a connection that a route has left behind.
+    let backend = json!({"kind": "MeshService", "name": "db"});
+    let to = json!({"targetRef": {"kind": "MeshService", "name": "partner"}, "rules": [{"default": {"backendRefs": [backend]}}]});
+    let route = json!({"type": "MeshTCPRoute", "name": "away", "spec": {"to": [to]}}).to_string();
+    assert_closes(&lab, "partner", apply(&lab, &route, "--yes").ok()).await?;
+    lab.cli("delete meshtcproute away --yes").ok().await?;
+
     // No proxy is at the other end of a connection to an external service.
     let permission = allow("allow-all", "nobody");
     assert_closes(&lab, "partner", apply(&lab, &permission, "--yes").ok()).await?;
+
+    // Nor would a revoked caller learn of a denial, even if its signing key was deleted first.
+    apply(&lab, ALLOW_ALL, "--yes").ok().await?;
+    wait_status(&lab, "partner", 200).await?;
+    lab.cli("token rotate-key --dataplanes-of default").ok().await?;
+    lab.cli("token delete-key 1 --dataplanes-of default").ok().await?;
+    eventually("a wait warns about the proxy", || async {
+        let output = apply(&lab, ALLOW_ALL, "--yes --wait --timeout 1s").ok().await?;
+        ensure!(output.stderr.contains("rejects proxy web"), "{output}");
+        Ok(())
+    })
+    .await?;
+    assert_closes(&lab, "partner", lab.cli("token revoke --file proxies/web.token").ok()).await?;
     lab.finish()
 }
 
@@ -366,5 +390,67 @@ async fn configuration_is_limited_per_owner() -> Result<()> {
     output.assert_stderr("not confirmed everywhere");
 
     apply(&lab, DENY_ALL, WAIT).ok().await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn proxy_whose_plan_is_interrupted_still_receives_denials() -> Result<()> {
+    let quota = Settings::new().flag("--quota", "mesh.planning=1MiB");
+    let lab = Lab::loopback(one_zone().configure("remote", quota)).await?;
+
+    let abort = json!({"http": [{"abort": {"httpStatus": 500, "percentage": 1}}]});
+    let fault = |number| json!({"targetRef": {"kind": "MeshService", "name": format!("c{number}")}, "default": abort});
+    let spec = json!({"from": Value::from_iter((0..900).map(fault))});
+    let faults = json!({"type": "MeshFaultInjection", "name": "faults", "spec": spec});
+    apply(&lab, &faults.to_string(), WAIT).fails(5, "--quota mesh/default.planning=LIMIT").await?;
+    wait_status(&lab, "api", 200).await?;
+
+    apply(&lab, DENY_ALL, WAIT).ok().await?;
+    wait_status(&lab, "api", 403).await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn wait_fails_for_policies_without_effect() -> Result<()> {
+    let lab = Lab::loopback(one_zone()).await?;
+    apply(&lab, &file_log("/absent/calls.log"), WAIT).fails(5, "skips MeshAccessLog calls").await?;
+
+    lab.apply(&partner("192.0.2.1:80", "tcp")).await?;
+    let deny = json!({"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}});
+    let permission = json!({
+        "type": "MeshTrafficPermission",
+        "name": "partner",
+        "labels": {"k8s.kuma.io/namespace": "shop"},
+        "spec": {"targetRef": {"kind": "MeshService", "name": "partner"}, "from": [deny]},
+    });
+    apply(&lab, &permission.to_string(), WAIT).fails(5, "belongs to no namespace").await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn denial_closes_stream_through_the_egress() -> Result<()> {
+    let with_egress = format!("{MTLS_MESH}routing: {{zoneEgress: true}}");
+    let lab =
+        Lab::loopback(one_zone().egress("east").manifests(&[&with_egress, ALLOW_ALL])).await?;
+    let server = lab.local("api", port::APP + 1)?;
+    let listener = server.listen()?;
+    lab.apply(&partner(&server.address.to_string(), "http")).await?;
+
+    let mut client = TcpStream::connect(lab.upstream("web", "partner")?.address).await?;
+    let upgrade = "Upgrade: websocket\r\nConnection: Upgrade\r\n\r\n";
+    client.write_all(format!("GET / HTTP/1.1\r\nHost: partner\r\n{upgrade}").as_bytes()).await?;
+    let (mut accepted, _) = listener.accept().await?;
+    accepted.read_u8().await?;
+    accepted.write_all(format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}").as_bytes()).await?;
+
+    let mut status = [0; 12];
+    client.read_exact(&mut status).await?;
+    assert_eq!(&status, b"HTTP/1.1 101");
+
+    lab.apply(DENY_ALL).await?;
+    wait_eq("the WebSocket", "closed", async || {
+        Ok(if client.try_write(b"ping").is_ok() { "open" } else { "closed" })
+    })
+    .await?;
     lab.finish()
 }

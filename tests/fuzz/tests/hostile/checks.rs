@@ -60,13 +60,15 @@ impl Bystanders {
         Self { allowed, denied, action: Action::Allow }
     }
 
-    /// Reverses the permission, checks every bystander, and returns the CPU time of the change.
+    /// Reverses the permission, checks every bystander, and returns the CPU time of the change and of the
+    /// attacker's requests.
     pub(crate) fn check(&mut self, system: &mut System, attacker: Attacker) -> Duration {
         self.action = if self.action == Action::Allow { Action::Deny } else { Action::Allow };
         let expected = if self.action == Action::Allow { &self.allowed } else { &self.denied };
 
         let start = cpu_time();
         let actual = set_permission(system, self.action);
+        system.run_limited_work();
         let time = cpu_time() - start;
 
         assert_eq!(actual.other_mesh, expected.other_mesh, "a proxy of another mesh has changed");

@@ -1,19 +1,21 @@
 //! A global control plane and the zones east and north, as pure state machines.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryResponse;
 use higuma_kds::proto::kuma::mesh::v1alpha1::KumaResource;
 use higuma_kds::wire::Direction;
 use higuma_kds::{Action, Receiver, Sender};
+use higuma_meter::Limits;
 use higuma_model::{
     Admission, Audience, ClusterId, ClusterVersion, Document, Epoch, Key, Kind, Labels, Loopback,
     Operation, Owner, Principal, Rejection, RequestId, Resource, Role, Snapshot, Spec, Timestamp,
     check, zone_copy_key,
 };
-use higuma_xds::{Config, Identity, Proxy, World};
+use higuma_xds::{Config, Identity, Proxy, World, ZoneIndex};
 use prost::Message as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The start of the names of an attacker's resources.
 pub(crate) const HOSTILE_PREFIX: &str = "hostile";
@@ -35,6 +37,8 @@ pub(crate) struct System {
     world: World,
     /// The state of east that `world` reflects.
     indexed: Snapshot,
+    /// The state of east at the previous [`Self::run_limited_work`].
+    analyzed: Snapshot,
 }
 
 pub(crate) fn parse(yaml: &str) -> Vec<Document> {
@@ -53,6 +57,7 @@ impl System {
             to_east: Link::open(Direction::ToZone("east".into()), &global),
             world: World::new("east", Loopback::Denied, &east),
             indexed: east.clone(),
+            analyzed: east.clone(),
             global,
             east,
             north,
@@ -66,6 +71,9 @@ impl System {
             }
             system.sync();
         }
+
+        system.write(Place::East, Principal::Proxy, wide_proxy()).unwrap();
+        system.sync();
         system
     }
 
@@ -153,10 +161,42 @@ impl System {
         self.indexed = self.east.clone();
     }
 
+    /// Does what an attacker can ask for besides writes: the plan of its own proxy, inspections and a dry run.
+    /// They may be interrupted, but only a missing checkpoint lets them take much more than their limits.
+    pub(crate) fn run_limited_work(&mut self) {
+        let limits = Limits { memory: 32 << 20, cpu_time: Duration::from_millis(100) };
+        let _ = limits.run(|| self.configure("default", "wide"));
+
+        let index = ZoneIndex::new(&self.east, "east");
+        for name in ["web", "wide"] {
+            let dataplane = self.east.get(&Key::new(Kind::Dataplane, "default", name)).unwrap();
+            let _ = limits.run(|| higuma_xds::rules(&index, dataplane));
+        }
+
+        let before = std::mem::replace(&mut self.analyzed, self.east.clone());
+        let written = Vec::from_iter(self.east.since(&before).keys().cloned());
+        let _ = limits.run(|| higuma_model::change_warnings(&before, &self.east, &written));
+        let _ = limits.run(|| higuma_xds::disruptions(&before, &self.east));
+    }
+
     pub(crate) fn configure(&self, mesh: &str, dataplane: &str) -> Config {
         let proxy = Proxy::new(Key::new(Kind::Dataplane, mesh, dataplane), "east".into());
         higuma_xds::configure(&self.world, &proxy, &Identity::default()).config
     }
+}
+
+/// Returns a proxy of the namespace `evil` that multiplies each inbound policy by 128.
+fn wide_proxy() -> Document {
+    let tags =
+        json!({"kuma.io/service": "w".repeat(200), "kuma.io/protocol": "http", "version": "v1"});
+    let inbounds = (1..=128).map(|port| json!({"port": port, "servicePort": 8080, "tags": tags}));
+    let manifest = json!({
+        "type": "Dataplane",
+        "name": "wide",
+        "labels": {"k8s.kuma.io/namespace": "evil"},
+        "networking": {"address": "10.0.0.5", "inbound": Value::from_iter(inbounds)},
+    });
+    Document::parse(manifest).unwrap()
 }
 
 fn empty_store(cluster: u128) -> Snapshot {

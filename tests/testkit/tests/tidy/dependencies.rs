@@ -11,18 +11,22 @@ use crate::{assert_none, root};
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("api", &[]),
     ("gui", &[]),
-    ("policy", &[]),
+    ("meter", &[]),
+    ("policy", &["meter"]),
     ("model", &["policy"]),
     ("files", &[]),
     ("resolver", &[]),
     ("store", &["model", "files", "resolver"]),
     ("kds", &["model", "resolver"]),
-    ("xds", &["api", "model", "policy"]),
+    ("xds", &["api", "meter", "model", "policy"]),
     ("dns", &["model"]),
     ("serve", &["files"]),
     ("tokens", &["model"]),
     ("kubernetes", &["model", "serve", "tokens"]),
-    ("rest", &["api", "gui", "kubernetes", "model", "store", "xds", "files", "serve", "tokens"]),
+    (
+        "rest",
+        &["api", "gui", "kubernetes", "meter", "model", "store", "xds", "files", "serve", "tokens"],
+    ),
     ("migrate", &["api", "model", "store", "rest", "serve"]),
     ("global", &["api", "kubernetes", "files", "model", "store", "rest", "kds", "xds", "serve"]),
     (
@@ -30,6 +34,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "api",
             "kubernetes",
+            "meter",
             "migrate",
             "model",
             "store",
@@ -67,7 +72,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("e2e", &["lab"]),
     ("jepsen-style-tests", &["lab"]),
     ("bench", &["api", "e2e", "lab", "testkit"]),
-    ("fuzz", &["model", "kds", "xds", "dns", "tokens"]),
+    ("fuzz", &["meter", "model", "kds", "xds", "dns", "tokens"]),
     (
         "simulation",
         &[

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use higuma_api::progress::{MeshVersions, SkippedResource};
+use higuma_api::progress::{MeshVersions, Notice, SkippedResource};
 use higuma_model::Key;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -150,6 +150,30 @@ pub(super) struct Tracker {
 impl Tracker {
     pub(super) fn new(scope: Scope) -> Self {
         Self { scope, removed_before: BTreeMap::new() }
+    }
+
+    /// Names the proxies whose credentials are rejected. They are no longer registered, but may still run.
+    pub(super) fn add_rejected(&self, notices: &[Notice], statuses: &mut [ZoneStatus]) {
+        let is_in_scope = |notice: &&Notice| match &self.scope {
+            Scope::AllMeshes => true,
+            Scope::Meshes(meshes) => meshes.contains(&notice.mesh),
+        };
+
+        for status in statuses {
+            let rejected =
+                notices.iter().filter(|notice| notice.rejected && notice.zone == status.zone);
+            let mut rejected = rejected.filter(is_in_scope);
+            let Some(first) = rejected.next() else { continue };
+
+            let others = match rejected.count() {
+                0 => String::new(),
+                count => format!(" and {count} more"),
+            };
+            status.reasons.push(format!(
+                "it rejects proxy {}{others}, which may still run without this change; see `higuma check`",
+                first.proxy
+            ));
+        }
     }
 
     /// Returns the status of each zone, sorted by name.

@@ -102,12 +102,19 @@ fn each_dangerous_field_needs_its_capability() {
     let backends = json!([{"name": "a", "type": "file", "conf": {"path": "/etc/profile"}}]);
     let mesh_log = json!({"type": "Mesh", "name": "default", "logging": {"backends": backends}});
     let local_log = access_log(json!({"type": "Tcp", "tcp": {"address": "[::1]:6379"}}));
+    let backends = json!([{"type": "Prometheus", "prometheus": {"port": 22}}]);
+    let metrics = resource("MeshMetric", json!({"default": {"backends": backends}}));
+    let backends = json!([{"name": "a", "type": "prometheus", "conf": {"port": 22}}]);
+    let mesh_metrics =
+        json!({"type": "Mesh", "name": "default", "metrics": {"backends": backends}});
 
     let state = with_secrets();
     for (manifest, capability, field) in [
         (external("partner.example.com"), Capability::Addresses, "spec.endpoints[0].address"),
         (external("127.0.0.1"), Capability::LocalAddresses, "spec.endpoints[0].address"),
         (external("169.254.169.254"), Capability::LocalAddresses, "spec.endpoints[0].address"),
+        (metrics, Capability::LocalAddresses, "prometheus.port"),
+        (mesh_metrics, Capability::LocalAddresses, "conf.port"),
         (local_log, Capability::LocalAddresses, "tcp.address"),
         (external_with_key("client-key"), Capability::Secrets, "clientCert.secret"),
         (legacy_with_key("client-key"), Capability::Secrets, "clientCert.secret"),

@@ -160,7 +160,7 @@ impl Sidecar<'_> {
         };
         let mut report = Report::detailed();
         first.selection.inbound(&service.name, first.protocol, self.context(), &mut report);
-        steps.push(permission::explain(&first.access, &report, &backend.arrival));
+        steps.push(permission::explain(first.access.get(self.mesh), &report, &backend.arrival));
         steps.extend(match &first.tls {
             Ok(None) => None,
             Ok(Some(_)) => Some(Step::unknown(

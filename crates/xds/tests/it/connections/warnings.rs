@@ -11,7 +11,7 @@ fn warnings(before: &[&str], after: &[&str]) -> String {
     let api = api("api-1", "api.example.com");
     let state =
         |version, documents: &[&str]| state(version, "east", &[documents, &[&api]].concat());
-    disruptions(&state(1, before), &state(2, after), || false).join("\n")
+    disruptions(&state(1, before), &state(2, after)).join("\n")
 }
 
 fn permission(spec: &str) -> String {

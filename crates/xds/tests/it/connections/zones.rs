@@ -130,7 +130,7 @@ impl Zones {
         self.version += 1;
         let mut warnings = Vec::new();
         for (i, after) in states(self.version, &self.documents).into_iter().enumerate() {
-            warnings.extend(higuma_xds::disruptions(&before[i], &after, || false));
+            warnings.extend(higuma_xds::disruptions(&before[i], &after));
             deliver(&self.planes[i], after);
         }
         self.settle().await;
