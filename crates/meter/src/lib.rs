@@ -144,6 +144,8 @@ impl Limits {
 
 /// Runs `compute` without counting it toward the current [`Limits`]. Something else must bound its cost.
 pub fn exempt<T>(compute: impl FnOnce() -> T) -> T {
+    // The exempt part cannot be interrupted, so it must not start needlessly.
+    COUNTERS.with(enforce);
     let Some(mut suspended) = set_current(None) else { return compute() };
 
     let before = Usage::now();

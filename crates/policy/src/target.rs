@@ -80,10 +80,10 @@ pub(crate) struct TargetRef {
     namespace: Option<String>,
     /// Labels that the target must all have. A service that is defined by its tag has only
     /// `kuma.io/display-name` and `k8s.kuma.io/namespace`.
-    labels: Option<Tags>,
+    pub(crate) labels: Option<Tags>,
     /// Tags that an inbound or a client must all have, for MeshSubset and MeshServiceSubset.
     #[schemars(extend("format" = "tags"))]
-    tags: Option<Tags>,
+    pub(crate) tags: Option<Tags>,
     /// One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its
     /// number.
     #[serde(default)]

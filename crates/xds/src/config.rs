@@ -17,7 +17,7 @@ use prost::{Message, Name};
 use sha2::{Digest, Sha256};
 
 use crate::cache::WeakSet;
-use crate::envoy::chains::Variants;
+use crate::envoy::chains::{Successor, Variants};
 use crate::envoy::pack;
 use crate::names;
 
@@ -81,6 +81,8 @@ pub struct Encoded {
     version: String,
     refs: References,
     variants: Variants,
+    /// If set, it has the encoding. A client chooses its history, so the result is not kept in memory.
+    successor: Option<Box<Successor>>,
 }
 
 /// The resources that a listener or route refers to.
@@ -127,7 +129,29 @@ impl Encoded {
     pub(crate) fn with_version(mut any: Any, version: String, refs: References) -> Arc<Self> {
         higuma_meter::checkpoint();
         let shared = split_listener(&mut any);
-        Arc::new(Self { head: any, shared, version, refs, variants: Variants::default() })
+        Arc::new(Self {
+            head: any,
+            shared,
+            version,
+            refs,
+            variants: Variants::default(),
+            successor: None,
+        })
+    }
+
+    pub(crate) fn from_successor(
+        successor: Successor,
+        version: String,
+        refs: References,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            head: Any { type_url: ResourceType::Listener.url(), value: Vec::new() },
+            shared: None,
+            version,
+            refs,
+            variants: Variants::default(),
+            successor: Some(Box::new(successor)),
+        })
     }
 
     pub(crate) fn variants(&self) -> &Variants {
@@ -136,11 +160,17 @@ impl Encoded {
 
     /// Returns a copy of the encoded resource.
     pub fn any(&self) -> Any {
+        if let Some(successor) = &self.successor {
+            return successor.encode();
+        }
         Any { type_url: self.head.type_url.clone(), value: self.parts().concat() }
     }
 
-    /// Returns the size of the encoded resource in bytes.
+    /// Returns the size of the encoded resource in bytes, or an upper bound.
     pub(crate) fn size(&self) -> usize {
+        if let Some(successor) = &self.successor {
+            return successor.max_size();
+        }
         self.parts().iter().map(|part| part.len()).sum()
     }
 

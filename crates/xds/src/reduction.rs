@@ -12,23 +12,23 @@ use crate::footprint::largest_accounts;
 const MAX_REDUCED_BYTES: usize = 8 << 10;
 
 /// What is skipped, in addition to the earlier levels. In this order, a producer cannot displace the inbound
-/// policies of its clients, nor a namespace those of its mesh.
+/// policies of its clients, nor the settings of a namespace those of its mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Level {
     /// Producer policies, and other large outbound policies.
     Outbounds,
     NamespaceSettings,
-    /// An inbound that loses one denies all calls.
-    NamespacePermissions,
     SystemSettings,
+    /// This comes last, because an inbound that loses one denies all calls.
+    NamespacePermissions,
 }
 
 impl Level {
     const ALL: [Self; 4] = [
         Self::Outbounds,
         Self::NamespaceSettings,
-        Self::NamespacePermissions,
         Self::SystemSettings,
+        Self::NamespacePermissions,
     ];
 
     /// Returns the level of an inbound policy, or `None` if it is never skipped.

@@ -48,6 +48,9 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// suspended and miss the expiry.
 const CREDENTIAL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
+/// What an update of endpoints may take on one of the runtime's workers.
+const INLINE_UPDATE: Limits = Limits { memory: 8 << 20, cpu_time: Duration::from_millis(20) };
+
 /// Registration state of a stream's proxy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Registration {
@@ -287,18 +290,21 @@ impl ProxyStream {
             return self.generate().await;
         }
         let view = self.zone.views.borrow().clone();
-        let updates = if work.evaluates_policies() {
+        let mut updates = None;
+        if !work.evaluates_policies() {
+            updates =
+                INLINE_UPDATE.run(|| work.updates(&view.world, &self.proxy, &mut self.plan)).ok();
+        }
+        if updates.is_none() {
             let owner = self.plan_owner();
             let update = |limits: Limits| {
                 limits.run(|| work.updates(&view.world, &self.proxy, &mut self.plan))
             };
-            self.zone.limits.planners.run_ordinary(&owner, update).await.ok().flatten()
-        } else {
-            work.updates(&view.world, &self.proxy, &mut self.plan)
-        };
+            updates = self.zone.limits.planners.run_ordinary(&owner, update).await.ok();
+        }
         drop(view);
 
-        match updates {
+        match updates.flatten() {
             Some(updates) if self.footprint.charge_updates(&updates).is_ok() => {
                 self.out.extend(self.session.on_update(updates, work.until));
                 self.record_acks();
@@ -327,6 +333,12 @@ impl ProxyStream {
         self.registration = Registration::Registered;
         // A pod's identity changes with its Services and labels.
         self.verified = self.connection.verified().unwrap_or_else(|| self.verified.clone());
+
+        // The credential may have been revoked during the wait for a turn. The next work closes the stream.
+        if self.reauthenticate().is_err() {
+            self.mailbox.plan();
+            return Ok(Attempt::Finished);
+        }
         self.zone.metrics.planned();
 
         let (configured, issue_errors) = limits.run(|| self.configure(&view))?;

@@ -9,6 +9,7 @@ mod merge;
 mod policies;
 mod report;
 mod select;
+mod targets;
 #[cfg(test)]
 mod tests;
 mod work;

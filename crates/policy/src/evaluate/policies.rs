@@ -5,6 +5,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use super::select::{Builder, Selection, Selector};
+use super::targets::TargetIndex;
 use crate::policy::Policy;
 use crate::services::ServiceMeta;
 use crate::target::Proxy;
@@ -16,7 +17,9 @@ pub(super) type ByName = OrdMap<Arc<str>, Vec<Arc<Policy>>>;
 #[derive(Debug, Clone)]
 pub struct Policies<K: Ord + Clone> {
     all: OrdMap<K, Arc<Policy>>,
-    inbound: OrdMap<K, Arc<Policy>>,
+    inbound: TargetIndex,
+    /// The permissions of MeshExternalServices.
+    external: OrdMap<K, Arc<Policy>>,
     whole: OrdMap<K, Arc<Policy>>,
     /// The policies for which clients must send their tags.
     by_tags: OrdSet<K>,
@@ -28,8 +31,16 @@ pub struct Policies<K: Ord + Clone> {
 
 impl<K: Ord + Clone> Default for Policies<K> {
     fn default() -> Self {
-        let (all, inbound, whole, by_tags, any_service, by_service, by_route) = Default::default();
-        Self { all, inbound, whole, by_tags, any_service, by_service, by_route }
+        Self {
+            all: OrdMap::new(),
+            inbound: TargetIndex::default(),
+            external: OrdMap::new(),
+            whole: OrdMap::new(),
+            by_tags: OrdSet::new(),
+            any_service: OrdMap::new(),
+            by_service: ByName::new(),
+            by_route: ByName::new(),
+        }
     }
 }
 
@@ -40,8 +51,10 @@ impl<K: Ord + Clone> Policies<K> {
 
     pub fn insert(&mut self, key: K, policy: Arc<Policy>) {
         self.remove(&key);
-        if policy.has_inbound() {
-            self.inbound.insert(key.clone(), policy.clone());
+        if policy.has_inbound() && policy.selects_external() {
+            self.external.insert(key.clone(), policy.clone());
+        } else if policy.has_inbound() {
+            self.inbound.insert(&policy);
         }
         if !policy.whole.is_empty() {
             self.whole.insert(key.clone(), policy.clone());
@@ -63,7 +76,10 @@ impl<K: Ord + Clone> Policies<K> {
 
     pub fn remove(&mut self, key: &K) -> Option<Arc<Policy>> {
         let policy = self.all.remove(key)?;
-        self.inbound.remove(key);
+        if policy.has_inbound() {
+            self.inbound.remove(&policy);
+        }
+        self.external.remove(key);
         self.whole.remove(key);
         self.by_tags.remove(key);
         self.any_service.remove(key);
@@ -115,7 +131,7 @@ impl<K: Ord + Clone> Policies<K> {
     /// Selects the permissions of a MeshExternalService in `zone`. Returns `None` if there are none.
     pub fn for_external(&self, service: &ServiceMeta, zone: &str) -> Option<Selection> {
         let mut selection = Builder::default();
-        for policy in self.inbound.values().filter(|policy| policy.selects_external()) {
+        for policy in self.external.values() {
             if policy.reaches_zone(zone) && policy.top.selects_resource(service.named(), None) {
                 selection.add(policy);
             }
@@ -144,7 +160,7 @@ impl<K: Ord + Clone> Policies<K> {
     pub fn inbound_selector<'a>(&'a self, proxy: &'a Proxy<'a>) -> Selector<'a> {
         Selector {
             proxy,
-            inbound: self.inbound.values().filter(|policy| policy.selects(proxy)).collect(),
+            inbound: self.inbound.selecting(proxy),
             any_service: Vec::new(),
             by_service: &self.by_service,
             by_route: &self.by_route,

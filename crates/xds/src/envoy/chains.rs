@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use envoy_types::pb::envoy::config::listener::v3::{FilterChain, Listener, filter::ConfigType};
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
+use envoy_types::pb::google::protobuf::Any;
 use higuma_model::fnv1a;
 use higuma_policy::plan::{ConnectionSettings, Limit};
 use prost::{Message as _, Name as _};
@@ -26,6 +27,8 @@ use crate::config::{Encoded, References};
 const SEPARATOR: char = ';';
 /// Distinct timeout settings whose chains a listener retains. Each costs Envoy one more chain.
 const MAX_TIMEOUTS: usize = 16;
+/// A larger listener retains fewer.
+const MAX_RETAINED_BYTES: usize = 2 << 20;
 /// With more external servers, any change of them counts as a removal.
 const MAX_EXTERNAL_SERVERS: usize = 32;
 /// A longer history was not written by a control plane.
@@ -166,6 +169,25 @@ impl Timeouts {
 #[derive(Default)]
 pub(crate) struct Variants(Mutex<BTreeMap<String, Weak<Encoded>>>);
 
+/// A desired listener with the chains that one history retains.
+pub(crate) struct Successor {
+    desired: Arc<Encoded>,
+    history: History,
+}
+
+impl Successor {
+    pub(crate) fn encode(&self) -> Any {
+        pack(self.history.apply(decode(&self.desired)))
+    }
+
+    pub(crate) fn max_size(&self) -> usize {
+        /// Covers longer timeouts, and the names of chains that contain them.
+        const GROWTH_BYTES: usize = 256;
+
+        (self.desired.size() + GROWTH_BYTES) * self.history.timeouts.len().max(1)
+    }
+}
+
 /// Encodes a listener for a proxy that has no earlier version of it.
 pub(super) fn encode(listener: Listener, history: &History, uses: References) -> Arc<Encoded> {
     let any = pack(history.apply(listener));
@@ -178,7 +200,8 @@ pub(crate) fn successor(desired: &Arc<Encoded>, earlier: &str) -> Arc<Encoded> {
     let differs = desired.version() != earlier;
     let both = differs.then(|| History::parse_both(earlier, desired.version())).flatten();
     let Some((earlier, initial)) = both else { return desired.clone() };
-    let history = initial.after(&earlier);
+    let mut history = initial.after(&earlier);
+    history.timeouts.truncate(1 + MAX_RETAINED_BYTES / desired.size());
     let version = history.version(desired.version().split(SEPARATOR).next().unwrap_or_default());
     if version == desired.version() {
         return desired.clone();
@@ -187,8 +210,8 @@ pub(crate) fn successor(desired: &Arc<Encoded>, earlier: &str) -> Arc<Encoded> {
     if let Some(variant) = variants.get(&version).and_then(Weak::upgrade) {
         return variant;
     }
-    let any = pack(history.apply(decode(desired)));
-    let variant = Encoded::with_version(any, version.clone(), desired.refs().clone());
+    let successor = Successor { desired: desired.clone(), history };
+    let variant = Encoded::from_successor(successor, version.clone(), desired.refs().clone());
     variants.retain(|_, variant| variant.strong_count() > 0);
     variants.insert(version, Arc::downgrade(&variant));
     variant

@@ -166,6 +166,10 @@ impl<'a> MemoryUsage<'a> {
         if self.reduction_of(account).is_some() {
             return 0;
         }
+        self.quota(account)
+    }
+
+    fn quota(&self, account: &Account) -> u64 {
         self.quotas.limit(account.scope, &account.name, Metric::ProxyMemory).unwrap_or(u64::MAX)
     }
 
@@ -199,7 +203,7 @@ impl<'a> MemoryUsage<'a> {
     /// Adds the listeners for the pods of a headless Service. Returns false, and adds nothing, if they
     /// do not fit.
     pub(super) fn charge_listeners(&mut self, account: &Account, count: usize) -> bool {
-        let limit = self.limit(account);
+        let limit = self.quota(account);
         let used = self.bytes.entry(account.clone()).or_default();
         let total = *used + count as u64 * LISTENER_BYTES;
         if total > limit {

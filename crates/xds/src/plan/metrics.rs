@@ -16,9 +16,11 @@ use serde_json::{Value, json};
 use super::inbound::{Application, BoundInbound, route_to};
 use super::{
     Address, ClusterPlan, Direction, Handler, ListenerPlan, RouteTable, Sidecar, SkipReason,
+    policy_key,
 };
 use crate::cache::Shared;
 use crate::names;
+use crate::proxy::Problem;
 
 /// Carries the scrape configuration to the agent (`dp`).
 const SCRAPE_CONFIG_HEADER: &str = "x-higuma-metrics";
@@ -82,6 +84,15 @@ impl Sidecar<'_> {
         }
     }
 
+    /// Reports an endpoint that the proxy does not serve, and the policies that configure its metrics.
+    fn skip_metrics(&mut self, message: String) {
+        for policy in self.whole.policies().filter(|policy| policy.name().kind == "MeshMetric") {
+            self.plan
+                .report(Problem::skipped(&policy_key(&self.mesh_name, policy.name()), &message));
+        }
+        self.report(message);
+    }
+
     /// Returns the agent's metrics server, and reserves the address of a listener that needs it.
     fn bind_for_agent(
         &mut self,
@@ -102,11 +113,15 @@ impl Sidecar<'_> {
     ) {
         let PrometheusEndpoint { port, ref path, uses_mtls } = *endpoint;
         if uses_mtls && index.is_none() && !self.mesh.mtls.takes_tls {
-            return self.report(format!("metrics on port {port}: the mesh has no mTLS; skipped"));
+            return self
+                .skip_metrics(format!("metrics on port {port}: the mesh has no mTLS; skipped"));
         }
         let address = self.address(port);
         let (address, application) = match self.bind_for_agent(|_| address) {
             Ok(bound) => bound,
+            Err(reason @ SkipReason::AddressInUse) => {
+                return self.skip_metrics(format!("metrics on port {port}: {reason}"));
+            }
             Err(reason) => return self.report(format!("metrics on port {port}: {reason}")),
         };
         let mut route = path_route(application, path, "/metrics");

@@ -8,7 +8,7 @@ use higuma_model::spec::ZONE_TAG;
 use higuma_policy::plan::{
     Collector, CollectorProtocol, PatchTarget, ProxySettings, SpanTag, Tracer, Tracing,
 };
-use higuma_policy::{Context, MeshContext, Note, Proxy, Report, Selection, Tags};
+use higuma_policy::{Context, MeshContext, Note, Policy, Proxy, Report, Selection, Tags};
 
 use super::{Address, ClusterPlan, Server, Sidecar};
 use crate::patch::PatchCache;
@@ -29,6 +29,10 @@ pub(crate) struct WholeProxy {
 }
 
 impl WholeProxy {
+    pub(super) fn policies(&self) -> impl Iterator<Item = &Policy> {
+        self.inputs.0.policies()
+    }
+
     pub(super) fn shared(world: &World, mesh: &MeshWorld, proxy: &Proxy<'_>) -> Arc<Self> {
         let inputs = (mesh.policies.for_proxy(proxy), mesh.context.clone());
         let evaluate = || {

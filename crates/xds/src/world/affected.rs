@@ -13,9 +13,9 @@ use super::scope::RouteReach;
 use super::service::ServiceDiff;
 use super::{MeshWorld, World};
 
-/// The work of finding out what one update affects in one mesh, which is about 100 ms. All meshes wait for
+/// The work of finding out what one update affects in one mesh, which is at most half a second. All meshes wait for
 /// it, so after that everything in the mesh counts as affected.
-pub(super) const MATCHING_STEPS: Steps = Steps(4 << 20);
+pub(super) const MATCHING_STEPS: Steps = Steps(16 << 20);
 
 /// A mesh and one of its services.
 pub type ServiceKey = (Arc<str>, Arc<str>);

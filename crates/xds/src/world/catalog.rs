@@ -19,8 +19,10 @@ const MAX_REMOTE_SETS: usize = 32;
 /// The same for pairs of a service tag and an ingress, of which one set is always read.
 const MAX_REMOTES: usize = 256;
 
-/// Maximum number of local instances of a MeshMultiZoneService's port, besides those of its largest MeshService.
-const MAX_COPIED_INSTANCES: usize = 512;
+/// The local instances that a MeshMultiZoneService's port can have besides those of its largest MeshService:
+/// an equal share of the first number, and at least the second.
+const COPIED_INSTANCES_PER_MESH: usize = 128_000;
+const MIN_COPIED_INSTANCES: usize = 512;
 
 /// Each port keeps its own list of instances, and one owner can decide both numbers. An instance can always
 /// belong to this many ports, and the instances of a mesh share the further ones.
@@ -388,9 +390,15 @@ impl MeshWorld {
         if let Some(largest) = by_size.pop() {
             members = Members { remotes: OrdMap::new(), ..largest.clone() };
         }
-        let others = by_size.into_iter().flat_map(|part| &part.instances);
-        for (id, instance) in others.take(MAX_COPIED_INSTANCES) {
-            members.insert(id.clone(), Instance::clone(instance));
+        if !by_size.is_empty() {
+            let ports: usize =
+                self.catalog.find(Term::MultiZone).map(|resource| resource.ports.len()).sum();
+            let limit = MIN_COPIED_INSTANCES.max(COPIED_INSTANCES_PER_MESH / ports);
+            for (id, instance) in
+                by_size.into_iter().rev().flat_map(|part| &part.instances).take(limit)
+            {
+                members.insert(id.clone(), Instance::clone(instance));
+            }
         }
 
         for part in parts {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use higuma_model::spec::{EGRESS_IDENTITY, PROTOCOL_TAG, SERVICE_TAG, Tags, ZONE_TAG};
 use higuma_model::{Backing, Key, Kind, holds_ca_key, is_internal_secret};
 use higuma_policy::services::{ExternalEndpoint, ExternalServers, Origination, Pem, Source};
-use higuma_policy::{NAMESPACE_LABEL, Protocol, Selection, Services as _};
+use higuma_policy::{PolicyRole, Protocol, Selection, Services as _};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -158,7 +158,9 @@ impl MeshWorld {
         }
         let own = self.externals.iter().filter(|(_, spec)| spec.service() == service);
         let own = own.map(|(key, spec)| {
-            let selection = Some(self.select_by_tags(zone, &spec.tags));
+            // It belongs to no namespace, whatever its tags say.
+            let selection = self.select_by_tags(zone, &spec.tags);
+            let selection = Some(selection.without(|policy| policy.role() != PolicyRole::System));
             let found = external(key.clone(), spec.tags.clone(), &spec.servers(), selection);
             Arc::new(External { intercepts: spec.intercepts_address(), ..found })
         });
@@ -187,8 +189,7 @@ impl MeshWorld {
                 .services
                 .get_next(&prefix)
                 .is_some_and(|(found, _)| found.starts_with(&*prefix))
-                || self.runs_in(name, namespace, None)
-                || external.tags.get(NAMESPACE_LABEL).is_some_and(|tag| tag == namespace);
+                || self.runs_in(name, namespace, None);
             if !is_own {
                 let message = format!(
                     "ignored: {} belongs to no namespace, so only a policy for the whole mesh can select it",

@@ -35,7 +35,8 @@ fn configure(documents: impl IntoIterator<Item = Value>) -> ProxyConfig {
 fn configure_within(limits: Limits, documents: impl IntoIterator<Item = Value>) -> ProxyConfig {
     let mut manifests = vec![MESH.to_owned(), pod(0).to_string()];
     manifests.extend(documents.into_iter().map(|document| document.to_string()));
-    let snapshot = cases::snapshot(&cases::resources(&manifests.join("\n---\n")));
+    let snapshot =
+        cases::snapshot(&Vec::from_iter(manifests.iter().flat_map(|it| cases::resources(it))));
 
     let world = World::new(cases::ZONE, Loopback::Denied, &snapshot);
     assert_eq!(world.problems().next(), None);
@@ -345,12 +346,42 @@ fn namespace_cannot_displace_the_rate_limits_of_its_mesh() {
 }
 
 #[test]
+fn permission_for_each_service_keeps_a_large_mesh_scoped() {
+    let mut documents = vec![mtls_mesh()];
+    for number in 1..=4000 {
+        let service = format!("s{number}_bank_svc_80");
+        for replica in 0..2 {
+            let mut instance = pod(2 * number + replica);
+            instance["networking"]["inbound"][0]["tags"] = json!({"kuma.io/service": service});
+            documents.push(instance);
+        }
+
+        let caller =
+            json!({"kind": "MeshService", "name": if number == 998 { "web" } else { "other" }});
+        let allow = json!({"targetRef": caller, "default": {"action": "Allow"}});
+        let spec = json!({"targetRef": {"kind": "MeshService", "name": service}, "from": [allow]});
+        documents.push(policy("MeshTrafficPermission", &format!("s{number}"), spec));
+    }
+    // The index reaches these names last.
+    for number in [8, 9] {
+        documents.push(json!({
+            "type": "ClusterService", "name": format!("s99{number}.bank"), "addresses": [format!("10.96.0.{number}")],
+            "ports": [{"port": 80, "service": format!("s99{number}_bank_svc_80")}],
+        }));
+    }
+
+    let listeners = configure(documents).config.listeners;
+    assert!(listeners.contains_key("outbound:10.96.0.8:80"));
+    assert!(!listeners.contains_key("outbound:10.96.0.9:80"));
+}
+
+#[test]
 fn index_stops_matching_an_expensive_policy() {
     let snapshot = |documents: &[Value]| {
         let resources = documents.iter().flat_map(|it| cases::resources(&it.to_string()));
         cases::snapshot(&Vec::from_iter(resources))
     };
-    let before = snapshot(&Vec::from_iter((0..1000).map(pod).chain([mtls_mesh()])));
+    let before = snapshot(&Vec::from_iter((0..2000).map(pod).chain([mtls_mesh()])));
 
     for (selectors, affects_all) in [(1, false), (3000, true)] {
         let selector = |number| json!({"match": {"kuma.io/service": SERVICE, "version": format!("v{number}")}});

@@ -17,8 +17,8 @@ const CONCURRENT_OWNERS: usize = 8;
 /// Enough for a sidecar that calls a thousand services.
 const ORDINARY_PLAN: Limits = Limits { memory: 32 << 20, cpu_time: Duration::from_millis(500) };
 const MAX_CPU_TIME: Duration = Duration::from_secs(20);
-/// Each owner can have one of them.
-const CONCURRENT_LARGE_PLANS: usize = 2;
+/// Each owner can have one of them, and each mesh all but one.
+const CONCURRENT_LARGE_PLANS: usize = 3;
 
 /// Who pays for a plan.
 pub(crate) struct PlanOwner {
@@ -36,6 +36,7 @@ pub(crate) struct Planners {
     by_mesh: Turns,
     total: Semaphore,
     large_by_owner: Turns,
+    large_by_mesh: Turns,
     large_total: Semaphore,
 }
 
@@ -47,6 +48,7 @@ impl Planners {
             by_mesh: Turns::new(2 * threads),
             total: Semaphore::new(threads * CONCURRENT_OWNERS),
             large_by_owner: Turns::new(1),
+            large_by_mesh: Turns::new(CONCURRENT_LARGE_PLANS - 1),
             large_total: Semaphore::new(CONCURRENT_LARGE_PLANS),
         }
     }
@@ -61,6 +63,10 @@ impl Planners {
             Some(memory) => Limits { memory: memory.min(ORDINARY_PLAN.memory), ..ORDINARY_PLAN },
             None => Limits::UNLIMITED,
         };
+
+        // tonic flushes a stream's responses when it first waits, and does not poll it again until the client
+        // has read them. That must not happen while it is queued, or it would hold a turn indefinitely.
+        tokio::task::yield_now().await;
 
         let _turn = self.by_owner.acquire(&owner.name).await;
         let _mesh_turn = self.by_mesh.acquire(&owner.mesh).await;
@@ -81,6 +87,7 @@ impl Planners {
         let limits =
             Limits { memory: owner.max_memory.unwrap_or(u64::MAX), cpu_time: MAX_CPU_TIME };
         let _turn = self.large_by_owner.acquire(&owner.name).await;
+        let _mesh_turn = self.large_by_mesh.acquire(&owner.mesh).await;
         let _thread = self.large_total.acquire().await;
         run_blocking(|| plan(limits))
     }
