@@ -240,6 +240,8 @@ pub mod labels {
     /// Set by a zone on a Dataplane or ZoneIngress that disconnected without deregistering. Its
     /// endpoints are tried last.
     pub const SILENT: &str = "higuma.io/silent";
+    /// On the ledger of a root CA, the mesh that used it last.
+    pub const CA_MESH: &str = "higuma.io/ca-mesh";
     /// On a resource that comes from Kubernetes, the UID of the cluster's `kube-system` namespace.
     pub const SOURCE_CLUSTER: &str = "higuma.io/source-cluster";
     /// The namespace of the Kubernetes object that a resource comes from.

@@ -1,8 +1,9 @@
 //! Evaluation of policies for requests, with the code that configures the proxies.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use higuma_meter::exempt;
 use higuma_model::{Owner, Resource, Snapshot};
 use higuma_xds::ZoneIndex;
 use http::StatusCode;
@@ -16,6 +17,9 @@ use crate::limited::{EvaluationError, run_limited};
 pub(crate) const MAX_EVALUATIONS: usize = 2;
 /// The number of zones whose index is kept. Each has its own copy of the parsed policies.
 const MAX_INDEXES: usize = 8;
+/// Every index includes what all zones share, so one zone can make each of them large. This bounds the
+/// [`ZoneIndex::source_bytes`] of those that are kept, and of those that a request builds outside its limits.
+const MAX_SOURCE_BYTES: u64 = 16 << 20;
 
 pub(crate) const TITLE: &str = "Could not evaluate the policies";
 
@@ -24,8 +28,28 @@ pub(crate) const TITLE: &str = "Could not evaluate the policies";
 pub(crate) struct Indexes(Arc<Mutex<VecDeque<ZoneIndex>>>);
 
 impl Indexes {
+    /// Returns the indexes of `state` for several zones. Blocks while they are built or updated.
+    pub(crate) fn get_all<'a>(
+        &self,
+        state: &Snapshot,
+        zones: BTreeSet<&'a str>,
+    ) -> BTreeMap<&'a str, ZoneIndex> {
+        let mut indexes = BTreeMap::new();
+        let mut total_bytes = 0;
+        let mut is_exempt = true;
+        for zone in zones {
+            let index =
+                if is_exempt { exempt(|| self.get(state, zone)) } else { self.get(state, zone) };
+            total_bytes += index.source_bytes();
+            // The next one is likely to be as large.
+            is_exempt = total_bytes + index.source_bytes() <= MAX_SOURCE_BYTES;
+            indexes.insert(zone, index);
+        }
+        indexes
+    }
+
     /// Returns a zone's index of `state`. Blocks while it is built or updated.
-    pub(crate) fn get(&self, state: &Snapshot, zone: &str) -> ZoneIndex {
+    fn get(&self, state: &Snapshot, zone: &str) -> ZoneIndex {
         let all = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let known = all().iter().find(|index| index.world().zone() == zone).cloned();
         let index = known.map_or_else(|| ZoneIndex::new(state, zone), |known| known.advance(state));
@@ -33,6 +57,11 @@ impl Indexes {
         all.retain(|other| other.world().zone() != zone);
         all.push_front(index.clone());
         all.truncate(MAX_INDEXES);
+        while all.len() > 1
+            && all.iter().map(ZoneIndex::source_bytes).sum::<u64>() > MAX_SOURCE_BYTES
+        {
+            all.pop_back();
+        }
         index
     }
 }
@@ -92,5 +121,5 @@ pub(crate) async fn with_index<T: Send + 'static>(
     task: impl FnOnce(&ZoneIndex) -> T + Send + 'static,
 ) -> Result<T, ApiError> {
     let (indexes, state, zone) = (api.slots.indexes.clone(), state.clone(), zone.to_owned());
-    evaluate(api, move || task(&indexes.get(&state, &zone))).await
+    evaluate(api, move || task(&exempt(|| indexes.get(&state, &zone)))).await
 }

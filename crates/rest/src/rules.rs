@@ -89,8 +89,7 @@ async fn selected(
     evaluate(&api, move || {
         let zones: BTreeSet<_> =
             state.in_mesh(Kind::Dataplane, policy.mesh()).map(|it| zone_of(it)).collect();
-        let indexes: BTreeMap<_, _> =
-            zones.into_iter().map(|zone| (zone, indexes.get(&state, zone))).collect();
+        let indexes = indexes.get_all(&state, zones);
         let keys: Vec<Key> =
             indexes.values().flat_map(|index| index.world().selected_by(&policy)).collect();
         let proxies =

@@ -19,7 +19,27 @@ struct Buckets<T> {
     live_at_last_sweep: usize,
 }
 
+impl<T> Buckets<T> {
+    fn live(&self, hash: u64) -> impl Iterator<Item = Arc<T>> {
+        self.by_hash.get(&hash).into_iter().flatten().filter_map(Weak::upgrade)
+    }
+}
+
+fn hash(key: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(key)
+}
+
 impl<T> WeakSet<T> {
+    /// Returns the value for `key` that satisfies `is_match`.
+    pub(crate) fn get(&self, key: impl Hash, is_match: impl Fn(&T) -> bool) -> Option<Arc<T>> {
+        self.find(hash(key), is_match)
+    }
+
+    fn find(&self, hash: u64, is_match: impl Fn(&T) -> bool) -> Option<Arc<T>> {
+        let buckets = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        buckets.live(hash).find(|value| is_match(value))
+    }
+
     /// Returns the value for `key` that satisfies `is_match`, or else builds and adds one.
     pub(crate) fn get_or_insert_with(
         &self,
@@ -28,22 +48,14 @@ impl<T> WeakSet<T> {
         build: impl FnOnce() -> T,
     ) -> Arc<T> {
         higuma_meter::checkpoint();
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
-        let find = |buckets: &Buckets<T>| {
-            buckets
-                .by_hash
-                .get(&hash)?
-                .iter()
-                .filter_map(Weak::upgrade)
-                .find(|value| is_match(value))
-        };
-        if let Some(found) = find(&self.0.read().unwrap_or_else(PoisonError::into_inner)) {
+        let hash = hash(key);
+        if let Some(found) = self.find(hash, &is_match) {
             return found;
         }
         let value = Arc::new(build());
         let mut buckets = self.0.write().unwrap_or_else(PoisonError::into_inner);
         // Another thread may have added it while the lock was released.
-        if let Some(found) = find(&buckets) {
+        if let Some(found) = buckets.live(hash).find(|value| is_match(value)) {
             return found;
         }
         let live = buckets.live_at_last_sweep;

@@ -96,6 +96,8 @@ pub(crate) struct References {
     pub(crate) is_placeholder: bool,
     /// Whether this is a cluster that Envoy acknowledges only after its first health checks.
     pub(crate) has_health_check: bool,
+    /// For an HTTP listener, the size of the access logs in its plan.
+    pub(crate) log_bytes: usize,
     /// For a placeholder, the route or filter that the retained listener may subscribe to.
     pub(crate) standby: Vec<(ResourceType, NamedResource)>,
 }
@@ -179,6 +181,22 @@ impl Encoded {
         self.shared.as_deref().unwrap_or(&self.head.value)
     }
 
+    /// Returns the part of a listener's encoding that it shares with those on other addresses.
+    pub(crate) fn shared_body(&self) -> Option<&[u8]> {
+        self.shared.as_deref().map(Vec::as_slice)
+    }
+
+    /// Estimates the memory of the rest, with the plans that a stream keeps for it.
+    pub(crate) fn unshared_bytes(&self) -> usize {
+        const LISTENER_BYTES: usize = 1 << 10;
+        const OTHER_BYTES: usize = 4 << 10;
+
+        let plan =
+            if self.shared.is_some() { LISTENER_BYTES + self.refs.log_bytes } else { OTHER_BYTES };
+        let standby = self.refs.standby.iter().map(|(_, (_, resource))| resource.size());
+        plan + 2 * (self.head.value.len() + standby.sum::<usize>())
+    }
+
     fn parts(&self) -> [&[u8]; 2] {
         [&self.head.value, self.shared.as_deref().map_or(&[], Vec::as_slice)]
     }
@@ -240,6 +258,8 @@ pub struct Config {
     pub routes: Resources,
     pub filters: Resources,
     pub hostnames: Resources,
+    /// The size of the endpoints that no other proxy shares.
+    pub private_endpoint_bytes: usize,
 }
 
 impl Config {

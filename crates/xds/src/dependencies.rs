@@ -10,7 +10,9 @@ use crate::cache::Shared;
 use crate::config::{ResourceType, ResourceUpdate};
 use crate::envoy;
 use crate::patch::Patched;
-use crate::plan::{self, BoundOutbound, ClusterPlan, HostnamePlan, ProxyPlan, WholeProxy};
+use crate::plan::{
+    self, BoundOutbound, ClusterPlan, Discarded, HostnamePlan, ProxyPlan, WholeProxy,
+};
 use crate::proxy::{Problem, Proxy, ProxyKind};
 use crate::world::{Endpoints, ServiceKey, SniRoute, World, lookup_key};
 
@@ -28,12 +30,13 @@ pub struct Dependencies {
 pub struct PlanState {
     pub(crate) outbounds: Box<[BoundOutbound]>,
     _ingress_clusters: Box<[Shared<ClusterPlan>]>,
+    _discarded: Box<[Arc<Discarded>]>,
     _hostnames: Box<[Shared<HostnamePlan>]>,
     whole: Option<Arc<WholeProxy>>,
     pub(crate) patched: Box<[Patched]>,
     /// See [`ProxyPlan::rejected`].
     pub(crate) rejected: BTreeSet<Arc<str>>,
-    /// Whether the configuration has problems that an endpoint change may resolve.
+    /// Whether the configuration has problems that an endpoint change may resolve, or endpoints that are charged.
     needs_replan: bool,
     has_direct_access: bool,
     exceeds_quota: bool,
@@ -47,6 +50,7 @@ impl Dependencies {
         let state = PlanState {
             outbounds: plan.outbounds.as_slice().into(),
             _ingress_clusters: plan.clusters.iter().filter(|_| is_ingress).cloned().collect(),
+            _discarded: plan.discarded.as_slice().into(),
             _hostnames: plan.hostnames.as_slice().into(),
             whole: plan.whole.clone(),
             patched: Box::default(),
@@ -55,6 +59,7 @@ impl Dependencies {
             has_direct_access: !plan.direct_access.is_empty(),
             // The endpoints of the service that lost an SNI must not replace those of its holder.
             needs_replan: plan.has_conflict
+                || !plan.private_endpoints.is_empty()
                 || plan.problems.iter().any(is_peer_problem)
                 || plan.subsets.iter().any(|subset| !subset.problems.is_empty()),
         };

@@ -1,7 +1,7 @@
 //! The memory that a replica holds for the sidecars of each owner (ADR 0113).
 //!
-//! Only large resources count, so ordinary proxies cost nothing here. A resource counts once for each owner,
-//! however many of its proxies share it.
+//! A resource counts once for each owner, however many of its proxies share it. Large ones come from
+//! policies, and count in full. Every destination needs some small ones, so those have a discount.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,6 +14,12 @@ use crate::{ProxyConfig, Reduction, envoy};
 
 /// Without policies, no resource is this large.
 const MIN_CHARGED_BYTES: usize = 8 << 10;
+
+/// Small resources count as one in this many bytes of their memory.
+const SMALL_DISCOUNT: usize = 8;
+
+/// A proxy's small resources are not tracked while they count as less, which is about ten destinations.
+const UNTRACKED_BYTES: usize = 16 << 10;
 
 /// What a namespace or service can always have, even if the others have filled its mesh.
 const GUARANTEED_BYTES: u64 = 1 << 20;
@@ -32,12 +38,13 @@ pub(crate) fn largest_accounts(full: &ProxyConfig) -> Vec<Account> {
     for bound in &full.dependencies.state.outbounds {
         let resources = large_resources(&envoy::outbound(bound));
         for account in bound.outbound.costs.accounts() {
-            by_account.entry(account).or_default().add(&resources);
+            by_account.entry(account).or_default().add(&large_blocks(&resources));
         }
     }
 
     let mut total = Holdings::default();
-    total.add(&large_resources(&full.config));
+    total.add(&large_blocks(&large_resources(&full.config)));
+    total.add(&small_blocks(&small_resources(&full.config)));
     by_account.retain(|_, own| own.bytes * SKIPPED_SHARE_DIVISOR >= total.bytes);
     by_account.into_keys().cloned().collect()
 }
@@ -45,8 +52,8 @@ pub(crate) fn largest_accounts(full: &ProxyConfig) -> Vec<Account> {
 /// A configuration that an account has no room for.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the proxies of {account} would have more than {limit} bytes of configuration: simplify their \
-     policies, or else {}",
+    "the proxies of {account} would have more than {limit} bytes of configuration: give them fewer \
+     destinations or simpler policies, or else {}",
     quota_remedy(account.scope, &account.name, Metric::Configuration)
 )]
 pub struct FootprintExceeded {
@@ -54,33 +61,38 @@ pub struct FootprintExceeded {
     limit: u64,
 }
 
-/// Distinct buffers with their total size.
+/// An allocation that proxies can share. A [`Footprint`] keeps it alive.
+struct Block {
+    address: usize,
+    charged_bytes: usize,
+}
+
+/// Distinct blocks with their total charge.
 #[derive(Debug, Default)]
 struct Holdings {
-    /// Reference counts by address. The caller keeps each buffer alive.
+    /// Reference counts by address.
     references: HashMap<usize, usize>,
     bytes: usize,
 }
 
 impl Holdings {
-    fn add(&mut self, resources: &LargeResources) {
-        for buffer in resources.values().map(|resource| resource.body()) {
-            let references = self.references.entry(buffer.as_ptr().addr()).or_default();
+    fn add(&mut self, blocks: &[Block]) {
+        for block in blocks {
+            let references = self.references.entry(block.address).or_default();
             *references += 1;
             if *references == 1 {
-                self.bytes += buffer.len();
+                self.bytes += block.charged_bytes;
             }
         }
     }
 
-    fn remove(&mut self, resources: &LargeResources) {
-        for buffer in resources.values().map(|resource| resource.body()) {
-            let address = buffer.as_ptr().addr();
-            let Some(references) = self.references.get_mut(&address) else { continue };
+    fn remove(&mut self, blocks: &[Block]) {
+        for block in blocks {
+            let Some(references) = self.references.get_mut(&block.address) else { continue };
             *references -= 1;
             if *references == 0 {
-                self.references.remove(&address);
-                self.bytes -= buffer.len();
+                self.references.remove(&block.address);
+                self.bytes -= block.charged_bytes;
             }
         }
     }
@@ -100,10 +112,14 @@ impl AccountTotal {
     }
 }
 
-/// The large resources of one proxy. Dropping it refunds them.
+/// The resources of one proxy. Dropping it refunds them.
 #[derive(Debug)]
 pub struct Footprint {
-    resources: LargeResources,
+    large: LargeResources,
+    /// The others, as of the last full configuration and sorted by address.
+    small: Vec<Arc<Encoded>>,
+    /// See [`Config::private_endpoint_bytes`]. The box gives the charge an address.
+    private_bytes: Box<usize>,
     totals: Vec<Arc<AccountTotal>>,
 }
 
@@ -120,7 +136,7 @@ impl Footprint {
                 || AccountTotal { account: account.clone(), limit, holdings: Mutex::default() },
             ));
         }
-        Self { resources: LargeResources::new(), totals }
+        Self { large: LargeResources::new(), small: Vec::new(), private_bytes: Box::new(0), totals }
     }
 
     /// Charges a configuration in place of the previous one.
@@ -132,8 +148,28 @@ impl Footprint {
         config: &Config,
         reduction: Option<&Reduction>,
     ) -> Result<(), FootprintExceeded> {
+        if self.totals.is_empty() {
+            return Ok(());
+        }
+
         let headroom = if reduction.is_some() { REDUCED_HEADROOM } else { 1 };
-        self.replace(large_resources(config), headroom)
+        let large = large_resources(config);
+        let small = small_resources(config);
+
+        let mut added = large_blocks(&large);
+        added.extend(small_blocks(difference(&small, &self.small)));
+        let mut removed = large_blocks(&self.large);
+        removed.extend(small_blocks(difference(&self.small, &small)));
+
+        let private_bytes = Box::new(config.private_endpoint_bytes);
+        added.extend(private_block(&private_bytes));
+        removed.extend(private_block(&self.private_bytes));
+        self.replace(&added, &removed, headroom)?;
+
+        self.private_bytes = private_bytes;
+        self.large = large;
+        self.small = small;
+        Ok(())
     }
 
     /// Charges new versions of some resources.
@@ -145,7 +181,7 @@ impl Footprint {
             return Ok(());
         }
 
-        let mut resources = self.resources.clone();
+        let mut resources = self.large.clone();
         for (kind, (name, resource)) in updates {
             let key = (*kind, name.clone());
             if is_charged(*kind, resource) {
@@ -154,15 +190,19 @@ impl Footprint {
                 resources.remove(&key);
             }
         }
-        self.replace(resources, 1)
+
+        self.replace(&large_blocks(&resources), &large_blocks(&self.large), 1)?;
+        self.large = resources;
+        Ok(())
     }
 
     fn replace(
-        &mut self,
-        resources: LargeResources,
+        &self,
+        added: &[Block],
+        removed: &[Block],
         headroom: u64,
     ) -> Result<(), FootprintExceeded> {
-        if resources.is_empty() && self.resources.is_empty() {
+        if added.is_empty() && removed.is_empty() {
             return Ok(());
         }
 
@@ -171,15 +211,15 @@ impl Footprint {
         for total in &self.totals {
             let mut holdings = total.lock();
             let before = holdings.bytes as u64;
-            holdings.add(&resources);
-            holdings.remove(&self.resources);
+            holdings.add(added);
+            holdings.remove(removed);
             let after = holdings.bytes as u64;
             changed.push(holdings);
 
             if !is_guaranteed && after > before.max(total.limit.saturating_mul(headroom)) {
                 for mut holdings in changed {
-                    holdings.add(&self.resources);
-                    holdings.remove(&resources);
+                    holdings.add(removed);
+                    holdings.remove(added);
                 }
                 return Err(FootprintExceeded {
                     account: total.account.clone(),
@@ -188,18 +228,73 @@ impl Footprint {
             }
             is_guaranteed = total.account.scope != QuotaScope::Mesh && after <= GUARANTEED_BYTES;
         }
-
-        self.resources = resources;
         Ok(())
     }
 }
 
 impl Drop for Footprint {
     fn drop(&mut self) {
+        let mut blocks = large_blocks(&self.large);
+        blocks.extend(small_blocks(&self.small));
+        blocks.extend(private_block(&self.private_bytes));
         for total in &self.totals {
-            total.lock().remove(&self.resources);
+            total.lock().remove(&blocks);
         }
     }
+}
+
+fn private_block(bytes: &usize) -> Option<Block> {
+    let block =
+        Block { address: std::ptr::from_ref(bytes).addr(), charged_bytes: *bytes / SMALL_DISCOUNT };
+    (*bytes >= MIN_CHARGED_BYTES).then_some(block)
+}
+
+fn large_blocks(resources: &LargeResources) -> Vec<Block> {
+    let bodies = resources.values().map(|resource| resource.body());
+    bodies.map(|body| Block { address: body.as_ptr().addr(), charged_bytes: body.len() }).collect()
+}
+
+fn small_blocks<'a>(resources: impl IntoIterator<Item = &'a Arc<Encoded>>) -> Vec<Block> {
+    let mut blocks = Vec::new();
+    for resource in resources {
+        let charged_bytes = resource.unshared_bytes() / SMALL_DISCOUNT;
+        blocks.push(Block { address: Arc::as_ptr(resource).addr(), charged_bytes });
+
+        if let Some(body) = resource.shared_body().filter(|body| body.len() < MIN_CHARGED_BYTES) {
+            blocks.push(Block {
+                address: body.as_ptr().addr(),
+                charged_bytes: body.len() / SMALL_DISCOUNT,
+            });
+        }
+    }
+    blocks
+}
+
+/// Includes all listeners, because each has its own plan even if it shares a large encoding.
+fn small_resources(config: &Config) -> Vec<Arc<Encoded>> {
+    let others =
+        config.clusters.values().chain(config.routes.values()).chain(config.filters.values());
+    let others = others.filter(|resource| resource.body().len() < MIN_CHARGED_BYTES);
+    let mut small = Vec::from_iter(config.listeners.values().chain(others).cloned());
+
+    let charged_bytes: usize = small_blocks(&small).iter().map(|block| block.charged_bytes).sum();
+    if charged_bytes < UNTRACKED_BYTES {
+        return Vec::new();
+    }
+
+    small.sort_unstable_by_key(Arc::as_ptr);
+    small.shrink_to_fit();
+    small
+}
+
+/// Returns the `resources` that are not in `others`, which is sorted by address.
+fn difference<'a>(
+    resources: &'a [Arc<Encoded>],
+    others: &[Arc<Encoded>],
+) -> impl Iterator<Item = &'a Arc<Encoded>> {
+    resources.iter().filter(|resource| {
+        others.binary_search_by_key(&Arc::as_ptr(resource), Arc::as_ptr).is_err()
+    })
 }
 
 fn large_resources(config: &Config) -> LargeResources {

@@ -51,6 +51,11 @@ impl ZoneIndex {
         Self { source: state.clone(), visible, world }
     }
 
+    /// Returns the stored size of what it indexes. The index can take 40 times as much.
+    pub fn source_bytes(&self) -> u64 {
+        self.visible.bytes()
+    }
+
     pub fn world(&self) -> &World {
         &self.world
     }

@@ -138,6 +138,12 @@ pub(crate) fn subset_snis(mesh: &str, service: &str, tags: &Tags) -> String {
     sni_with(mesh, service, tags, literal, |tag| format!("(?:{})?", literal(tag)))
 }
 
+/// The same for any tags.
+pub(crate) fn any_subset_sni(mesh: &str, service: &str) -> String {
+    let literal = |text: &str| regex_syntax::escape(&text.to_ascii_lowercase());
+    format!(r"{}\{{(?:.*,)?mesh={}(?:,.*)?\}}", literal(service), literal(mesh))
+}
+
 /// Builds an SNI, passing each tag and its separator through `tag`, and the rest through `fixed`.
 fn sni_with(
     mesh: &str,

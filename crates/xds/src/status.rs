@@ -64,7 +64,7 @@ fn index(state: &Snapshot, zone: &str, mesh: &str) -> World {
     let shared = [Kind::HostnameGenerator, Kind::Vip].into_iter().flat_map(|k| state.of_kind(k));
     let resources = in_mesh.chain(shared).chain(state.get(&Key::mesh_resource(mesh)));
     let state = visible(state, zone, resources);
-    let mut world = World::new(zone, Loopback::Allowed, &state);
+    let mut world = higuma_meter::exempt(|| World::new(zone, Loopback::Allowed, &state));
     resolve(&mut world, &state);
     world
 }

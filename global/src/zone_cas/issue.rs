@@ -89,7 +89,7 @@ pub(super) fn transaction(
         let pem = text(state, &key).unwrap_or_default();
         puts.push(ca_secret(key, audience.clone(), pem.as_bytes()));
     }
-    puts.push(ledger.draft(Ledger::key(&plan.authority.fingerprint()))?);
+    puts.push(ledger.draft(Ledger::key(&plan.authority.fingerprint()), mesh)?);
     let deletes =
         plan.revoke.iter().map(|zone| Operation::Delete(zone_ca_key(mesh, backend, zone)));
     let operations = puts.into_iter().map(Operation::Put).chain(deletes).collect();

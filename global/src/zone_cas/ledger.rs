@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use higuma_model::spec::Zone;
-use higuma_model::{Audience, Draft, Key, Kind, Labels, SecretBytes, Spec};
+use higuma_model::{Audience, Draft, Key, Kind, Labels, SecretBytes, Spec, labels};
 use higuma_serve::pki::{Authority, CertInfo, revocation_lists};
 use serde::{Deserialize, Serialize};
 
@@ -103,9 +103,11 @@ impl Ledger {
         });
     }
 
-    pub(super) fn draft(&self, key: Key) -> Result<Draft, IssueError> {
+    /// Returns the stored form, which counts toward the CAs that a role may create in `mesh`.
+    pub(super) fn draft(&self, key: Key, mesh: &str) -> Result<Draft, IssueError> {
         let spec = Spec::Secret(SecretBytes::plain(&serde_json::to_vec(self)?));
-        Ok(Draft { key, labels: Labels::new(), audience: Audience::None, spec, status: None })
+        let labels = Labels::from_iter([(labels::CA_MESH.to_owned(), mesh.to_owned())]);
+        Ok(Draft { key, labels, audience: Audience::None, spec, status: None })
     }
 }
 

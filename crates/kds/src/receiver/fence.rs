@@ -1,8 +1,9 @@
 //! Conditions under which a receiver stops syncing from its sender.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use higuma_model::{ClusterId, Key, Kind, Owner, Snapshot};
+use higuma_model::{ClusterId, Key, Kind, Owner, Resource, Snapshot};
 
 use crate::batch::Position;
 use crate::proto::higuma::commit::ResumeMode;
@@ -105,6 +106,17 @@ pub(super) fn mass_removal(
 ) -> Option<Fence> {
     let sender = direction.sender().map_or(Owner::Global, Owner::zone);
     let is_own = |key: &&Key| local.get(key).is_some_and(|stored| stored.owner == sender);
+
+    // A role can empty its own meshes, whereas a sender that has lost data spares none.
+    let changed = BTreeSet::from_iter(removed.iter().filter(is_own).map(Key::owning_mesh));
+    let is_spared = |stored: &Arc<Resource>| {
+        stored.key.kind().info().policy.is_some()
+            && stored.owner == sender
+            && !changed.contains(&stored.key.owning_mesh())
+    };
+    if sender == Owner::Global && local.iter().any(is_spared) {
+        return None;
+    }
 
     let mut by_kind = BTreeMap::<Kind, usize>::new();
     for key in removed.iter().filter(is_own) {

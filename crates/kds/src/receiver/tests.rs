@@ -324,6 +324,32 @@ fn inventory_sync_fences_on_mass_removal() {
 }
 
 #[test]
+fn removals_that_spare_a_mesh_do_not_fence() {
+    let mut global = global();
+    for number in 0..60 {
+        global.policy(&format!("p{number}"));
+    }
+    global.put(Kind::Mesh, "other", Owner::Global, Audience::AllZones);
+    global.change(|state| {
+        let mut policy =
+            higuma_model::Resource::clone(state.of_kind(Kind::TrafficPermission).next().unwrap());
+        policy.key = higuma_model::Key::new(Kind::TrafficPermission, "other", "spared");
+        policy.modified_at = state.version();
+        state.put(policy.into());
+    });
+    let zone = synced(&global);
+
+    for number in 0..60 {
+        global.delete(Kind::TrafficPermission, &format!("p{number}"));
+    }
+    global.pass_horizon();
+    let mut link = Link::open(&global, zone);
+    link.settle().unwrap();
+    assert_eq!(link.fenced, None);
+    assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &global.latest()));
+}
+
+#[test]
 fn removals_of_another_zone_do_not_fence() {
     let mut global = global();
     let names = Vec::from_iter((0..60).map(|number| format!("ingress-{number}")));

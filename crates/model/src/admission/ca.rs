@@ -251,15 +251,30 @@ impl Admission<'_> {
     /// A mesh keeps the CAs that it no longer lists, with their zone CAs and revocation lists.
     fn check_ca_count(&self, ca: &DesiredCa<'_>) -> Result<(), Rejection> {
         const MAX_CAS: usize = 16;
+        /// The global control plane keeps a ledger for each CA, even after its mesh is deleted.
+        const MAX_LEDGERS: usize = 256;
 
+        if self.principal == Principal::Administrator {
+            return Ok(());
+        }
+
+        let ledgers = self.snapshot.of_kind(Kind::GlobalSecret);
+        let ledgers = ledgers.filter(|ledger| {
+            ledger.labels.get(labels::CA_MESH).is_some_and(|mesh| mesh == ca.mesh)
+        });
         let prefix = ca_private_key_key(ca.mesh, "");
         let secrets = self.snapshot.in_mesh(Kind::Secret, ca.mesh);
         let stored = secrets.filter(|secret| secret.key.name().starts_with(prefix.name()));
-        if self.principal == Principal::Administrator || stored.count() < MAX_CAS {
+
+        let limit = if stored.count() >= MAX_CAS {
+            MAX_CAS
+        } else if ledgers.count() >= MAX_LEDGERS {
+            MAX_LEDGERS
+        } else {
             return Ok(());
-        }
+        };
         let reason =
-            format!("the mesh has had {MAX_CAS} CAs, so only an administrator can add another");
+            format!("the mesh has had {limit} CAs, so only an administrator can add another");
         Err(Rejection::invalid(&ca.field, reason))
     }
 

@@ -76,6 +76,10 @@ impl Services for NoServices {
         false
     }
 
+    fn namespaces(&self, _: &str) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
+
     fn runs_locally_outside(&self, _: &str, _: &str) -> bool {
         false
     }

@@ -4,6 +4,7 @@
 //! `inspect`, and the warnings of `apply`.
 
 mod apply;
+mod destinations;
 mod layers;
 mod merge;
 mod policies;
@@ -76,6 +77,9 @@ pub trait Services {
 
     /// Returns whether the service has an instance in `namespace`, in `zone` or else in any.
     fn runs_in(&self, service: &str, namespace: &str, zone: Option<&str>) -> bool;
+
+    /// Returns the namespaces in which the service has instances.
+    fn namespaces(&self, service: &str) -> BTreeSet<String>;
 
     /// Returns whether the service has instances in this zone, and none of them is in `namespace`.
     fn runs_locally_outside(&self, service: &str, namespace: &str) -> bool;

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use super::destinations::{DestinationIndex, ProducerIndex};
 use super::select::{Builder, Selection, Selector};
 use super::targets::TargetIndex;
 use crate::policy::Policy;
+use crate::role::PolicyRole;
 use crate::services::ServiceMeta;
 use crate::target::Proxy;
 
@@ -23,10 +25,9 @@ pub struct Policies<K: Ord + Clone> {
     whole: OrdMap<K, Arc<Policy>>,
     /// The policies for which clients must send their tags.
     by_tags: OrdSet<K>,
-    /// Outbound policies that may apply to any service.
-    any_service: OrdMap<K, Arc<Policy>>,
-    by_service: ByName,
-    by_route: ByName,
+    /// The outbound policies that are not those of producers.
+    outbound: Arc<DestinationIndex>,
+    producers: ProducerIndex,
 }
 
 impl<K: Ord + Clone> Default for Policies<K> {
@@ -37,9 +38,8 @@ impl<K: Ord + Clone> Default for Policies<K> {
             external: OrdMap::new(),
             whole: OrdMap::new(),
             by_tags: OrdSet::new(),
-            any_service: OrdMap::new(),
-            by_service: ByName::new(),
-            by_route: ByName::new(),
+            outbound: Arc::default(),
+            producers: ProducerIndex::default(),
         }
     }
 }
@@ -60,16 +60,10 @@ impl<K: Ord + Clone> Policies<K> {
             self.whole.insert(key.clone(), policy.clone());
         }
         self.by_tags.extend(policy.needs_tags_header().then(|| key.clone()));
-        match self.index_of(&policy) {
-            Some((index, names)) => {
-                for name in names {
-                    let policies = index.entry(name.into()).or_default();
-                    if policies.last().is_none_or(|last| !Arc::ptr_eq(last, &policy)) {
-                        policies.push(policy.clone());
-                    }
-                }
-            }
-            None => drop(self.any_service.insert(key.clone(), policy.clone())),
+        match policy.role {
+            _ if policy.to.is_empty() => {}
+            PolicyRole::Producer => self.producers.insert(&policy),
+            _ => Arc::make_mut(&mut self.outbound).insert(&policy),
         }
         self.all.insert(key, policy);
     }
@@ -82,28 +76,12 @@ impl<K: Ord + Clone> Policies<K> {
         self.external.remove(key);
         self.whole.remove(key);
         self.by_tags.remove(key);
-        self.any_service.remove(key);
-        if let Some((index, names)) = self.index_of(&policy) {
-            for name in names {
-                let Some(policies) = index.get_mut(name) else { continue };
-                policies.retain(|other| !Arc::ptr_eq(other, &policy));
-                if policies.is_empty() {
-                    index.remove(name);
-                }
-            }
+        match policy.role {
+            _ if policy.to.is_empty() => {}
+            PolicyRole::Producer => self.producers.remove(&policy),
+            _ => Arc::make_mut(&mut self.outbound).remove(&policy),
         }
         Some(policy)
-    }
-
-    /// Returns the index for a policy's outbound items and its names there, if it belongs in one.
-    fn index_of<'a>(&mut self, policy: &'a Policy) -> Option<(&mut ByName, Vec<&'a str>)> {
-        if policy.to.is_empty() {
-            return Some((&mut self.by_service, Vec::new()));
-        }
-        match (policy.route_names(), policy.destination_names()) {
-            (Some(names), _) => Some((&mut self.by_route, names)),
-            (None, names) => Some((&mut self.by_service, names?)),
-        }
     }
 
     /// Returns true only if `other` is an unmodified clone.
@@ -162,8 +140,8 @@ impl<K: Ord + Clone> Policies<K> {
             proxy,
             inbound: self.inbound.selecting(proxy),
             any_service: Vec::new(),
-            by_service: &self.by_service,
-            by_route: &self.by_route,
+            outbound: &self.outbound,
+            producers: &self.producers,
         }
     }
 
@@ -172,9 +150,14 @@ impl<K: Ord + Clone> Policies<K> {
         Selector {
             proxy,
             inbound: Vec::new(),
-            any_service: self.any_service.values().filter(|policy| policy.selects(proxy)).collect(),
-            by_service: &self.by_service,
-            by_route: &self.by_route,
+            any_service: self
+                .outbound
+                .any_service
+                .iter()
+                .filter(|policy| policy.selects(proxy))
+                .collect(),
+            outbound: &self.outbound,
+            producers: &self.producers,
         }
     }
 }

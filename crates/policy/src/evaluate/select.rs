@@ -1,9 +1,10 @@
 //! Selection of the policies for one inbound or outbound of a proxy.
 
+use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use super::policies::ByName;
+use super::destinations::{DestinationIndex, ProducerIndex};
 use super::{Report, Services, Severity};
 use crate::destination::Destination;
 use crate::kind::Phase;
@@ -19,8 +20,8 @@ pub struct Selector<'a> {
     pub(super) proxy: &'a Proxy<'a>,
     pub(super) inbound: Vec<&'a Arc<Policy>>,
     pub(super) any_service: Vec<&'a Arc<Policy>>,
-    pub(super) by_service: &'a ByName,
-    pub(super) by_route: &'a ByName,
+    pub(super) outbound: &'a DestinationIndex,
+    pub(super) producers: &'a ProducerIndex,
 }
 
 /// The policies that may apply to one inbound or outbound. Plans depend on a proxy only through
@@ -108,33 +109,50 @@ impl Selector<'_> {
 
     /// Selects the policies for the proxy's traffic to `service`.
     pub fn outbound(&self, service: &str, services: &dyn Services) -> Selection {
-        let mut selection = Builder::default();
-        let add = |selection: &mut Builder<'_>, policy: &Arc<Policy>| {
-            if policy.role != PolicyRole::Producer || owns(policy, service, services) {
-                selection.add(policy);
-            }
-        };
-        let named = Destination::names(service).filter_map(|name| self.by_service.get(&*name));
+        self.outbound_except(service, services, |_| false)
+    }
+
+    /// Like [`outbound`](Self::outbound), but without the producer policies of some owners. `is_skipped`
+    /// receives one policy of each.
+    pub fn outbound_except(
+        &self,
+        service: &str,
+        services: &dyn Services,
+        is_skipped: impl FnMut(&Policy) -> bool,
+    ) -> Selection {
+        let producers = self.producers.of_service(service, services, is_skipped);
+        let indexes = producers.iter().copied().chain([self.outbound]);
+
+        let mut candidates = self.any_service.clone();
+        candidates.extend(producers.iter().flat_map(|index| &index.any_service));
+        for name in Destination::names(service) {
+            candidates
+                .extend(indexes.clone().filter_map(|index| index.by_service.get(&*name)).flatten());
+        }
+
         // As in Kuma, legacy policies apply only to services that are defined by their tag.
         let is_tag = ServiceId::parse(service).is_none();
-        for policy in self.any_service.iter().copied().chain(named.flatten()) {
+        let mut selection = Builder::default();
+        let mut routes = BTreeSet::new();
+        for policy in candidates {
             if policy.kind.is_legacy() {
                 selection.add_legacy(
                     policy,
                     policy.outbound_rank(self.proxy, service).filter(|_| is_tag),
                 );
             } else if policy.selects(self.proxy) {
-                add(&mut selection, policy);
+                selection.add(policy);
+                if policy.kind.phase == Phase::Routes {
+                    routes.extend([&*policy.id.name, policy.named().short_name()]);
+                }
             }
         }
-        if !self.by_route.is_empty() {
-            let routes =
-                selection.policies.iter().filter(|policy| policy.kind.phase == Phase::Routes);
-            let names = routes.flat_map(|route| [&*route.id.name, route.named().short_name()]);
-            let policies: Vec<_> =
-                names.filter_map(|name| self.by_route.get(name)).flatten().collect();
-            for policy in policies.into_iter().filter(|policy| policy.selects(self.proxy)) {
-                add(&mut selection, policy);
+
+        for index in indexes {
+            for policy in index.for_routes(&routes) {
+                if policy.selects(self.proxy) {
+                    selection.add(policy);
+                }
             }
         }
         selection.build()
@@ -165,7 +183,10 @@ pub(super) fn dissenting_zone<'a>(
     higuma_meter::charge(1);
     let origin = policy.id.origin.zone().filter(|_| policy.role == PolicyRole::Producer)?;
     let agrees = |zone: &Arc<str>| {
-        let mut own = others.clone().filter(|other| other.id.origin.zone() == Some(zone));
+        let mut own = others.clone().filter(|other| {
+            higuma_meter::charge(1);
+            other.id.origin.zone() == Some(zone)
+        });
         own.any(|other| other.has_same_effect(policy))
     };
     services.other_zones(service, origin).into_iter().find(|zone| !agrees(zone))

@@ -66,6 +66,10 @@ impl Services for Fixture {
         self.exists(service) && home == namespace && zone.is_none_or(is_home)
     }
 
+    fn namespaces(&self, service: &str) -> BTreeSet<String> {
+        [service.to_owned()].into()
+    }
+
     fn other_zones(&self, service: &str, zone: &str) -> Vec<Arc<str>> {
         if service != "twin" || zone == self.zone {
             return Vec::new();

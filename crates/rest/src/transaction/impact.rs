@@ -128,16 +128,16 @@ fn compare(
     (written, traffic): (&[Key], &Traffic),
     mut plan: Plan,
 ) -> Plan {
-    let zones: BTreeSet<_> = traffic.values().flat_map(BTreeMap::keys).collect();
-    let index = |zone: &str| {
-        let old = indexes.get(before, zone);
+    let zones = traffic.values().flat_map(BTreeMap::keys).map(String::as_str).collect();
+    let mut by_zone = BTreeMap::new();
+    for (zone, old) in indexes.get_all(before, zones) {
         let new = old.advance(after);
-        [old, new]
-    };
-    let indexes: BTreeMap<_, _> = zones.into_iter().map(|zone| (zone, index(zone))).collect();
+        by_zone.insert(zone, [old, new]);
+    }
+
     for (mesh, zones) in traffic {
         let changes = zones.iter().map(|(zone, traffic)| ZoneChange {
-            worlds: indexes[zone].each_ref().map(|it| it.world()),
+            worlds: by_zone[zone.as_str()].each_ref().map(|it| it.world()),
             traffic,
         });
         higuma_xds::impact(mesh, &changes.collect::<Vec<_>>(), &mut plan);

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::config::{Encoded, NamedResource, References, ResourceType, digest};
 use crate::names;
-use crate::plan::{Direction, EgressChain, Handler, ListenerPlan};
+use crate::plan::{Direction, EgressChain, Handler, ListenerPlan, log_size};
 use crate::world::Fallback;
 
 /// A client that sends nothing for this long is treated as plaintext. Proxies start the handshake
@@ -49,7 +49,8 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             let tracing =
                 conf.tracing.iter().map(|(tracing, _)| names::collector(&tracing.collector).into());
             let refs = References::clusters(access_log::clusters(&conf.logs).chain(tracing));
-            let refs = References { routes: vec![conf.route.clone()], ..refs };
+            let log_bytes = conf.logs.iter().map(log_size).sum();
+            let refs = References { routes: vec![conf.route.clone()], log_bytes, ..refs };
             let history = History::http(&conf.connection, permitted());
             chains::encode(listener, &history.with_external_servers(&plan.external_servers), refs)
         }

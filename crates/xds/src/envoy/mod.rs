@@ -56,6 +56,11 @@ pub(crate) fn config(plan: &ProxyPlan, identities: &[(Arc<str>, Identity)]) -> C
         listeners: plan.listeners.iter().map(listener).collect(),
         routes: plan.routes.iter().map(|plan| plan.encoded(route::encode)).collect(),
         filters: plan.filters.iter().map(|plan| plan.encoded(filter::encode)).collect(),
+        private_endpoint_bytes: plan
+            .private_endpoints
+            .iter()
+            .map(|plan| endpoints(plan).1.size())
+            .sum(),
         hostnames: plan.hostnames.iter().map(|plan| plan.encoded(hostname)).collect(),
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use higuma_model::{Account, Metric, Owner, QuotaScope, Quotas, quota_remedy};
 use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
-use higuma_policy::{ChargedItems, Destination, Policy, PolicyRole};
+use higuma_policy::{ChargedItems, Destination, Policy, PolicyRole, Selection};
 
 use super::ClusterPlan;
 use crate::Reduction;
@@ -18,12 +18,19 @@ const EXPANSION: u64 = 32;
 /// Each route and cluster has the settings as a message and as an object.
 const COPY_EXPANSION: u64 = 2;
 const ROUTE_BYTES: u64 = 4 << 10;
+const ENDPOINT_BYTES: u64 = 256;
 const LISTENER_BYTES: u64 = 10 << 10;
 pub(super) const CLUSTER_BYTES: u64 = 64 << 10;
 
-/// How many outbounds of an account may exceed its quota before the rest are no longer tried. Their plans
-/// are discarded, so each proxy computes them again.
+/// How many outbounds of an account may exceed its quota before the rest are no longer tried.
 const MAX_FAILURES: usize = 4;
+
+/// Evaluating a destination compares its producer policies with each other. The nth of an account counts as n
+/// times this, so about 300 fit for one destination.
+const PRODUCER_BYTES: u64 = 128;
+
+/// How often the skipped producer policies of a namespace are reported by one plan. A zone has four times as many.
+const MAX_REPORTS: usize = 4096;
 
 /// What the charged policies of one outbound cost, in bytes by account.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,9 +45,16 @@ pub(super) struct OutboundSize<'a> {
     /// The routes in Envoy, which has one for each retry rule of a planned route.
     pub(super) routes: usize,
     pub(super) clusters: Vec<&'a ClusterPlan>,
+    /// A bound on the endpoints that the clusters of subsets repeat.
+    pub(super) subset_endpoints: usize,
 }
 
 impl OutboundCosts {
+    /// Returns a lower bound that needs no evaluation.
+    pub(super) fn minimum(site: Site<'_>, selection: &Selection) -> Self {
+        Self { shared: producer_overhead(site, selection.policies()), ..Self::default() }
+    }
+
     /// Charges the policies of the outbound's own service.
     pub(super) fn add_outbound(
         &mut self,
@@ -48,6 +62,10 @@ impl OutboundCosts {
         charged: &[ChargedItems<'_>],
         size: &OutboundSize<'_>,
     ) {
+        for (account, bytes) in producer_overhead(site, charged.iter().map(|items| items.policy)) {
+            add(&mut self.shared, [account], bytes);
+        }
+
         let routes = size.routes as u64;
         for items in charged {
             let bytes = items.bytes * EXPANSION + items.regex_bytes;
@@ -64,9 +82,14 @@ impl OutboundCosts {
         // The first cluster exists without any route.
         let added = size.clusters.iter().skip(1);
         let clusters: u64 = added.map(|plan| CLUSTER_BYTES + plan.balancer.min_table_bytes()).sum();
+        let endpoints = size.subset_endpoints as u64 * ENDPOINT_BYTES;
         let routers = charged.iter().filter(|items| items.is_route);
         let routers = routers.flat_map(|items| accounts(items.policy, site));
-        add(&mut self.shared, BTreeSet::from_iter(routers), routes * ROUTE_BYTES + clusters);
+        add(
+            &mut self.shared,
+            BTreeSet::from_iter(routers),
+            routes * ROUTE_BYTES + clusters + endpoints,
+        );
     }
 
     /// Charges the policies of the service that a cluster leads to.
@@ -94,6 +117,21 @@ impl OutboundCosts {
     fn is_empty(&self) -> bool {
         self.shared.is_empty() && self.per_listener.is_empty()
     }
+}
+
+/// Returns what the producer policies of one destination cost even if they say nothing.
+fn producer_overhead<'a>(
+    site: Site<'_>,
+    policies: impl Iterator<Item = &'a Policy>,
+) -> BTreeMap<Account, u64> {
+    let mut counts = BTreeMap::new();
+    for policy in policies.filter(|policy| policy.role() == PolicyRole::Producer) {
+        add(&mut counts, accounts(policy, site), 1);
+    }
+    counts
+        .into_iter()
+        .map(|(account, count)| (account, PRODUCER_BYTES * count * (count + 1) / 2))
+        .collect()
 }
 
 fn add(totals: &mut BTreeMap<Account, u64>, to: impl IntoIterator<Item = Account>, bytes: u64) {
@@ -143,8 +181,10 @@ pub(super) struct MemoryUsage<'a> {
     bytes: BTreeMap<Account, u64>,
     /// The destinations whose shared costs are included.
     charged: BTreeSet<Destination>,
-    /// The number of outbounds that did not fit.
-    failures: BTreeMap<Account, usize>,
+    /// The outbounds that did not fit.
+    failures: BTreeMap<Account, Vec<Destination>>,
+    /// The number of times that a skipped policy was reported.
+    reports: BTreeMap<Account, usize>,
 }
 
 impl<'a> MemoryUsage<'a> {
@@ -155,6 +195,7 @@ impl<'a> MemoryUsage<'a> {
             bytes: BTreeMap::new(),
             charged: BTreeSet::new(),
             failures: BTreeMap::new(),
+            reports: BTreeMap::new(),
         }
     }
 
@@ -192,10 +233,10 @@ impl<'a> MemoryUsage<'a> {
     }
 
     /// Returns the accounts whose policies are no longer tried.
-    pub(super) fn exhausted(&self) -> Vec<Account> {
-        let exhausted = self.failures.iter().filter(|(account, count)| match account.scope {
-            QuotaScope::Zone => **count >= MAX_FAILURES * MAX_FAILURES,
-            _ => **count >= MAX_FAILURES,
+    pub(super) fn exhausted(&self) -> BTreeSet<Account> {
+        let exhausted = self.failures.iter().filter(|(account, failed)| match account.scope {
+            QuotaScope::Zone => failed.len() >= MAX_FAILURES * MAX_FAILURES,
+            _ => failed.len() >= MAX_FAILURES,
         });
         exhausted.map(|(account, _)| account.clone()).collect()
     }
@@ -227,12 +268,30 @@ impl<'a> MemoryUsage<'a> {
             return Ok(());
         }
 
+        for (account, bytes) in self.check(destination, costs)? {
+            add(&mut self.bytes, [account], bytes);
+        }
+        self.charged.insert(destination.clone());
+        Ok(())
+    }
+
+    /// Like [`charge`](Self::charge), but only returns what it would add.
+    pub(super) fn check(
+        &mut self,
+        destination: &Destination,
+        costs: &OutboundCosts,
+    ) -> Result<BTreeMap<Account, u64>, Account> {
+        // The destination's first listener has paid the rest, unless it skipped the account.
+        let is_first = !self.charged.contains(destination);
         let mut added = costs.per_listener.clone();
-        if !self.charged.contains(destination) {
-            for (account, bytes) in &costs.shared {
+        for (account, bytes) in &costs.shared {
+            if is_first
+                || self.failures.get(account).is_some_and(|failed| failed.contains(destination))
+            {
                 add(&mut added, [account.clone()], *bytes);
             }
         }
+
         for (account, bytes) in &added {
             if self.bytes.get(account).unwrap_or(&0) + bytes > self.limit(account) {
                 // A zone can invent namespaces, so the failure also counts for the zone.
@@ -241,16 +300,26 @@ impl<'a> MemoryUsage<'a> {
                         || payer.scope == QuotaScope::Zone && payer.owner == account.owner
                 });
                 for payer in payers {
-                    *self.failures.entry(payer.clone()).or_default() += 1;
+                    self.failures.entry(payer.clone()).or_default().push(destination.clone());
                 }
                 return Err(account.clone());
             }
         }
+        Ok(added)
+    }
 
-        for (account, bytes) in added {
-            add(&mut self.bytes, [account], bytes);
+    pub(super) fn count_report(&mut self, accounts: &[Account]) {
+        for account in accounts {
+            *self.reports.entry(account.clone()).or_default() += 1;
         }
-        self.charged.insert(destination.clone());
-        Ok(())
+    }
+
+    /// Returns whether further skipped producer policies of any of `accounts` are not worth finding.
+    pub(super) fn is_fully_reported(&self, accounts: &[Account]) -> bool {
+        accounts.iter().any(|account| {
+            let limit =
+                if account.scope == QuotaScope::Zone { 4 * MAX_REPORTS } else { MAX_REPORTS };
+            self.reports.get(account).is_some_and(|count| *count >= limit)
+        })
     }
 }

@@ -9,12 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use higuma_meter::Steps;
 use higuma_model::spec::Tags;
 use higuma_model::{Key, Metric, QuotaScope, quota_remedy};
 use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
 use higuma_policy::plan::{Access, ClusterSettings, HealthCheck, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::services::{Origination, Pem};
-use higuma_policy::{Context, Labels, Policy, Report, Selection, Severity, subset_tags};
+use higuma_policy::{
+    Context, Labels, Policy, PolicyRole, Report, Selection, Selector, Severity, subset_tags,
+};
 
 use super::costs::CLUSTER_BYTES;
 use super::inbound::{route_to, routes};
@@ -24,7 +27,7 @@ use super::{
 };
 use crate::cache::Shared;
 use crate::proxy::{Problem, Proxy};
-use crate::world::{Fallback, MeshWorld, Preference, Service, World};
+use crate::world::{Fallback, MeshWorld, Preference, RouteBudget, Service, World};
 use crate::{envoy, names};
 
 /// Estimates of Envoy's memory for a server, for its TLS context with a host's CAs, and for a matcher
@@ -44,6 +47,17 @@ const CHECKED_CLUSTER_WEIGHT: u64 = 512;
 /// What each merged value of a `to` item is charged as, and each byte of other policies and of certificates.
 const STEP_BYTES: u64 = 1 << 10;
 const EXPANSION: u64 = 8;
+
+/// About half a second, for which all other meshes wait.
+const SELECTION_STEPS: Steps = Steps(16 << 20);
+/// Matching an item of 64 bytes with a service takes about 16 steps.
+const BYTES_PER_STEP: usize = 4;
+
+/// The remaining work for selecting the outbound policies of one mesh. Producers cannot use up all of it.
+struct SelectionSteps {
+    with_producers: Steps,
+    without_producers: Steps,
+}
 
 /// The state of an egress's plan while the meshes are added.
 struct Egress<'a> {
@@ -87,9 +101,13 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
         };
         let (policies, whole) =
             (mesh.policies.outbound_selector(&target), WholeProxy::shared(world, mesh, &target));
+
+        let mut budget = RouteBudget::PER_MESH;
+        let mut steps =
+            SelectionSteps { with_producers: SELECTION_STEPS, without_producers: SELECTION_STEPS };
         for service in mesh.services().filter(|service| service.leaves_zone()) {
-            let selection = policies.outbound(&service.name, mesh);
-            egress.add_remote(mesh, service, &selection);
+            let selection = egress.select(mesh, service, &policies, &mut steps);
+            egress.add_remote(mesh, service, &selection, &mut budget);
             let sets = service.facts.externals.iter().filter(|_| service.is_tag());
             let sets: BTreeSet<_> = sets
                 .map(|it| subset_tags(&it.tags))
@@ -113,7 +131,51 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
 }
 
 impl Egress<'_> {
-    fn add_remote(&mut self, mesh: &MeshWorld, service: &Service, selection: &Selection) {
+    /// Selects the outbound policies of a service, as far as the `steps` of its mesh allow.
+    fn select(
+        &mut self,
+        mesh: &MeshWorld,
+        service: &Service,
+        policies: &Selector<'_>,
+        steps: &mut SelectionSteps,
+    ) -> Selection {
+        // This also charges for reading the result, once for each cluster.
+        let externals = service.facts.externals.len();
+        let clusters = if externals == 0 { 1 } else { externals + service.subset_tags().count() };
+        let charged = |selection: Selection| {
+            let selection = selection.without(|policy| {
+                externals == 0 && policy.name().kind != MESH_LOAD_BALANCING_STRATEGY.name
+            });
+            let producers =
+                selection.policies().filter(|policy| policy.role() == PolicyRole::Producer);
+            higuma_meter::charge(
+                producers.count().pow(2) + clusters * selection.bytes() / BYTES_PER_STEP,
+            );
+            selection
+        };
+        if let Some(selection) =
+            steps.with_producers.run(|| charged(policies.outbound(&service.name, mesh)))
+        {
+            return selection;
+        }
+
+        let select = || charged(policies.outbound_except(&service.name, mesh, |_| true));
+        let selection = steps.without_producers.run(select);
+        let skipped = if selection.is_some() { "producer" } else { "outbound" };
+        let message = format!(
+            "the egress skips its {skipped} policies for some services, because there are too many"
+        );
+        self.plan.report(Problem::skipped(&Key::mesh_resource(&service.settings.mesh), message));
+        selection.unwrap_or_default()
+    }
+
+    fn add_remote(
+        &mut self,
+        mesh: &MeshWorld,
+        service: &Service,
+        selection: &Selection,
+        budget: &mut RouteBudget,
+    ) {
         let cx = Context { mesh: &mesh.context, services: mesh };
         let strategies =
             selection.without(|policy| policy.name().kind != MESH_LOAD_BALANCING_STRATEGY.name);
@@ -128,7 +190,7 @@ impl Egress<'_> {
         }
 
         let preference = locality.map(|locality| Preference { locality, values: Vec::new() });
-        for route in service.egress_routes(preference).iter() {
+        for route in service.egress_routes(preference, budget).iter() {
             if route.sni.len() <= names::MAX_SNI_BYTES && !self.passthrough.contains_key(&route.sni)
             {
                 self.passthrough.insert(route.sni.clone(), route.fallback.clone());

@@ -18,7 +18,7 @@ const MAX_LOG_BYTES: usize = 32 << 20;
 const LOG_OVERHEAD_BYTES: usize = 256;
 
 /// Returns the size of all fields of a log, including its keys and its filter.
-fn size(log: &AccessLog) -> usize {
+pub(crate) fn log_size(log: &AccessLog) -> usize {
     struct ByteCounter(usize);
 
     impl Hasher for ByteCounter {
@@ -146,7 +146,7 @@ impl Sidecar<'_> {
                 }
                 _ => {
                     let mut log = log.resolve(&source);
-                    self.log_bytes += size(&log);
+                    self.log_bytes += log_size(&log);
                     if let LogSink::OpenTelemetry { collector, .. } = &mut log.sink {
                         let Some(bound) = self.add_collector(collector) else { continue };
                         *collector = bound;

@@ -35,7 +35,8 @@ pub(crate) use cluster::{ClusterPlan, Discovery, HttpPool, UpstreamTls};
 pub(crate) use external::{PRIVATE_HEADERS, Server};
 pub(crate) use inspect::effective_bytes;
 pub use inspect::{InboundInspection, Inspection, OutboundInspection};
-pub(crate) use outbound::{BoundOutbound, Outbound};
+pub(crate) use logs::log_size;
+pub(crate) use outbound::{BoundOutbound, Discarded, Outbound};
 pub(crate) use resources::{
     Address, Authorization, Direction, EgressChain, FilterKind, FilterPlan, Handler, HostnamePlan,
     HttpPlan, ListenerPlan, Refusal, RouteTable, Unmatched,
@@ -53,6 +54,9 @@ const MAX_POLICY_PROBLEMS: usize = 32;
 /// Beyond this many problems, a plan keeps only the first of each resource.
 const MAX_DETAILED_PROBLEMS: usize = 256;
 
+/// With more subsets of its own, a sidecar is charged for their endpoints, and replanned when any change.
+const UNCHARGED_SUBSETS: usize = 16;
+
 /// The resources of a proxy of any type. It is empty if the proxy is unknown or has no address.
 #[derive(Debug, Default)]
 pub(crate) struct ProxyPlan {
@@ -62,6 +66,9 @@ pub(crate) struct ProxyPlan {
     /// Of several with one name, the last applies.
     pub(crate) clusters: Vec<Shared<ClusterPlan>>,
     pub(crate) endpoints: Vec<Arc<Endpoints>>,
+    /// Those of the subsets that no route selects, of which each proxy has its own copy. Empty if they are
+    /// too few to charge.
+    pub(crate) private_endpoints: Vec<Arc<Endpoints>>,
     /// The host names that the agent resolves.
     pub(crate) hostnames: Vec<Shared<HostnamePlan>>,
     /// The meshes whose certificates the proxy needs. Envoy never requests an unused secret, so
@@ -73,6 +80,7 @@ pub(crate) struct ProxyPlan {
     pub(crate) overridden: Vec<Problem>,
     /// The inputs of the resources above, for tracking dependencies.
     pub(crate) outbounds: Vec<BoundOutbound>,
+    pub(crate) discarded: Vec<Arc<Discarded>>,
     pub(crate) subsets: Vec<Arc<Subset>>,
     /// The services, or `*`, whose instances have their own listeners.
     pub(crate) direct_access: Vec<Arc<str>>,
@@ -96,6 +104,7 @@ pub(crate) struct ProxyPlan {
 #[derive(Debug, Default)]
 pub(crate) struct PlanCache {
     outbounds: WeakSet<Outbound>,
+    discarded: WeakSet<Discarded>,
     whole: WeakSet<WholeProxy>,
     listeners: WeakSet<Slot<ListenerPlan>>,
     routes: WeakSet<Slot<RouteTable>>,
@@ -333,6 +342,9 @@ impl<'a> Sidecar<'a> {
             || plan.clusters.iter().any(|cluster| cluster.tls.is_some())
             || mtls.sends_tls && plan.outbounds.iter().any(|it| !it.outbound.is_direct())
             || plan.listeners.iter().any(|listener| listener.mtls.is_some());
+        if plan.private_endpoints.len() <= UNCHARGED_SUBSETS {
+            plan.private_endpoints.clear();
+        }
         plan.whole = Some(self.whole);
         plan.identities.extend(needs_identity.then_some(self.mesh_name));
         // Outbounds share the cluster of a destination, so one that chose an algorithm decides.

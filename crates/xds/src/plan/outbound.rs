@@ -11,8 +11,8 @@ use higuma_model::spec::BackendRef;
 use higuma_policy::plan::{HeaderUpdate, OutboundPlan, TAGS_HEADER, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::services::{ServicePort, ServiceRef};
 use higuma_policy::{
-    Context, Destination, MeshContext, Note, Protocol, Report, SERVICE_TAG, Selection, Services,
-    Tags,
+    Context, Destination, MeshContext, Note, Policy, Protocol, Report, SERVICE_TAG, Selection,
+    Services, Tags,
 };
 
 use super::costs::{self, OutboundCosts, OutboundSize, Site};
@@ -41,10 +41,19 @@ pub(crate) struct Outbound {
     pub(crate) route: Shared<RouteTable>,
     pub(crate) clusters: Vec<(Destination, Shared<ClusterPlan>)>,
     pub(crate) costs: OutboundCosts,
-    inputs: Inputs,
+    tags_header: Option<Arc<str>>,
+    inputs: Arc<Inputs>,
 }
 
-/// Everything that an [`Outbound`] was computed from, besides its destination.
+/// What remains of an outbound that exceeded a quota, so that its other clients need not compute it.
+#[derive(Debug)]
+pub(crate) struct Discarded {
+    destination: Destination,
+    costs: OutboundCosts,
+    inputs: Arc<Inputs>,
+}
+
+/// Everything that an [`Outbound`] was computed from, besides its destination and its header.
 #[derive(Debug)]
 struct Inputs {
     mesh: Arc<str>,
@@ -52,7 +61,6 @@ struct Inputs {
     /// Whether it sends mTLS, and whether it uses an egress.
     mode: (bool, bool),
     tls: Option<Arc<TlsParams>>,
-    tags_header: Option<Arc<str>>,
     selection: Selection,
     /// The other services that get traffic, with the policies that configure their clusters.
     backends: Vec<(Arc<str>, Selection)>,
@@ -107,6 +115,10 @@ impl Services for Recorder<'_> {
 
     fn runs_in(&self, service: &str, namespace: &str, zone: Option<&str>) -> bool {
         self.record(service).runs_in(service, namespace, zone)
+    }
+
+    fn namespaces(&self, service: &str) -> BTreeSet<String> {
+        self.record(service).namespaces(service)
     }
 
     fn runs_locally_outside(&self, service: &str, namespace: &str) -> bool {
@@ -240,6 +252,9 @@ impl Sidecar<'_> {
             self.plan
                 .endpoints
                 .push(subset.endpoints_for(&service, cluster.preference(self.dataplane)));
+            if !service.shares_subset(&destination.tags) {
+                self.plan.private_endpoints.push(subset.endpoints.clone());
+            }
             self.plan.subsets.push(subset);
         }
         self.tag_listener(address, || {
@@ -256,11 +271,11 @@ impl Sidecar<'_> {
         let mut excluded = self.memory_usage.exhausted();
         excluded.extend(self.reduced_accounts(&destination.service));
         let outbound = loop {
-            let outbound = self.outbound_without(destination, &excluded);
-            match self.memory_usage.charge(destination, &outbound.costs) {
-                Ok(()) => break outbound,
-                Err(account) => excluded.push(account),
-            }
+            match self.try_outbound(destination, &excluded) {
+                Ok(outbound) => break outbound,
+                Err(account) => excluded.insert(account),
+            };
+            excluded.extend(self.memory_usage.exhausted());
         };
 
         if !excluded.is_empty() {
@@ -273,11 +288,52 @@ impl Sidecar<'_> {
         outbound
     }
 
+    /// Plans and charges an outbound, or returns an account whose policies do not fit.
+    fn try_outbound(
+        &mut self,
+        destination: &Destination,
+        excluded: &BTreeSet<Account>,
+    ) -> Result<Arc<Outbound>, Account> {
+        let selection = self.select(&destination.service, self.mesh, excluded);
+        let cache = &self.world.cache().discarded;
+        let key = (destination, &selection);
+
+        if selection.policies().any(Policy::is_charged) {
+            let minimum = OutboundCosts::minimum(self.site(), &selection);
+            self.memory_usage.check(destination, &minimum)?;
+
+            let is_same = |known: &Discarded| {
+                known.destination == *destination
+                    && self.has_inputs(&known.inputs, &selection, excluded)
+            };
+            if let Some(known) = cache.get(key, is_same) {
+                self.plan.discarded.push(known.clone());
+                self.memory_usage.check(destination, &known.costs)?;
+            }
+        }
+
+        let outbound = self.shared_outbound(destination, &selection, excluded);
+        if let Err(account) = self.memory_usage.charge(destination, &outbound.costs) {
+            let discarded = || Discarded {
+                destination: destination.clone(),
+                costs: outbound.costs.clone(),
+                inputs: outbound.inputs.clone(),
+            };
+            let is_same = |known: &Discarded| Arc::ptr_eq(&known.inputs, &outbound.inputs);
+            self.plan.discarded.push(cache.get_or_insert_with(key, is_same, discarded));
+            return Err(account);
+        }
+        Ok(outbound)
+    }
+
     /// Returns the accounts whose policies for `service` a reduced plan does not even evaluate.
     fn reduced_accounts(&self, service: &str) -> BTreeSet<Account> {
         let mut accounts = BTreeSet::new();
         if self.proxy.reduction.is_some() {
-            let selection = self.policies.outbound(service, self.mesh);
+            let selection = self.policies.outbound_except(service, self.mesh, |producer| {
+                accounts.extend(costs::accounts(producer, self.site()));
+                true
+            });
             for items in selection.charged_items(service, self.context()) {
                 accounts.extend(costs::accounts(items.policy, self.site()));
             }
@@ -291,15 +347,21 @@ impl Sidecar<'_> {
     }
 
     /// Reports the charged policies for `service` that belong to the `excluded` accounts.
-    fn report_excluded(&mut self, service: &str, excluded: &[Account]) {
-        let selection = self.policies.outbound(service, self.mesh);
+    fn report_excluded(&mut self, service: &str, excluded: &BTreeSet<Account>) {
+        let site = Site { zone: self.world.zone(), mesh: &self.mesh_name };
+        let is_reported = |producer: &Policy| {
+            self.memory_usage.is_fully_reported(&costs::accounts(producer, site))
+        };
+        let selection = self.policies.outbound_except(service, self.mesh, is_reported);
+
         let mut problems = BTreeSet::new();
         for policy in selection.policies() {
-            let accounts = costs::accounts(policy, self.site());
+            let accounts = costs::accounts(policy, site);
             let Some(account) = accounts.iter().find(|account| excluded.contains(account)) else {
                 continue;
             };
 
+            self.memory_usage.count_report(&accounts);
             let reason = self.memory_usage.over_quota(account);
             let message = format!("not applied to traffic to {service:?}, because {reason}");
             problems.insert(Problem::skipped(&policy_key(&self.mesh_name, policy.name()), message));
@@ -312,31 +374,42 @@ impl Sidecar<'_> {
 
     /// Returns the shared plan for a destination, regardless of quotas.
     pub(super) fn outbound(&self, destination: &Destination) -> Arc<Outbound> {
-        self.outbound_without(destination, &[])
+        let selection = self.policies.outbound(&destination.service, self.mesh);
+        self.shared_outbound(destination, &selection, &BTreeSet::new())
     }
 
-    fn outbound_without(&self, destination: &Destination, excluded: &[Account]) -> Arc<Outbound> {
-        let selection = self.select(&destination.service, self.mesh, excluded);
+    fn shared_outbound(
+        &self,
+        destination: &Destination,
+        selection: &Selection,
+        excluded: &BTreeSet<Account>,
+    ) -> Arc<Outbound> {
         self.world.cache().outbounds.get_or_insert_with(
-            (&self.mesh_name, destination, &selection, &self.tags_header),
+            (&self.mesh_name, destination, selection, &self.tags_header),
             |known| {
                 known.plan.destination == *destination
-                    && self.has_inputs(&known.inputs, &selection, excluded)
+                    && known.tags_header == self.tags_header
+                    && self.has_inputs(&known.inputs, selection, excluded)
             },
-            || self.plan_outbound(destination, &selection, excluded),
+            || self.plan_outbound(destination, selection, excluded),
         )
     }
 
     /// Selects the policies for traffic to `service`, except the charged ones of `excluded` accounts.
-    fn select(&self, service: &str, services: &dyn Services, excluded: &[Account]) -> Selection {
-        let selection = self.policies.outbound(service, services);
+    fn select(
+        &self,
+        service: &str,
+        services: &dyn Services,
+        excluded: &BTreeSet<Account>,
+    ) -> Selection {
         if excluded.is_empty() {
-            return selection;
+            return self.policies.outbound(service, services);
         }
-        selection.without(|policy| {
-            let accounts = costs::accounts(policy, self.site());
-            accounts.iter().any(|account| excluded.contains(account))
-        })
+
+        let is_excluded = |policy: &Policy| {
+            costs::accounts(policy, self.site()).iter().any(|account| excluded.contains(account))
+        };
+        self.policies.outbound_except(service, services, is_excluded).without(is_excluded)
     }
 
     /// Adds the listener of an outbound, with its route table or filter.
@@ -389,7 +462,12 @@ impl Sidecar<'_> {
         Handler::Tcp { rbac: None, proxy, ecds }
     }
 
-    fn has_inputs(&self, inputs: &Inputs, selection: &Selection, excluded: &[Account]) -> bool {
+    fn has_inputs(
+        &self,
+        inputs: &Inputs,
+        selection: &Selection,
+        excluded: &BTreeSet<Account>,
+    ) -> bool {
         let Inputs { mesh, context, mode, backends, services, lookups, .. } = inputs;
         (mesh, context, *mode)
             == (
@@ -397,7 +475,7 @@ impl Sidecar<'_> {
                 &self.mesh.context,
                 (self.mesh.mtls.sends_tls, self.mesh.uses_egress()),
             )
-            && (&inputs.tls, &inputs.tags_header) == (&self.whole.settings.tls, &self.tags_header)
+            && inputs.tls == self.whole.settings.tls
             && inputs.selection == *selection
             && self.has_same_use(&inputs.external)
             && services.iter().all(|(service, facts)| self.mesh.facts(service) == facts.as_ref())
@@ -409,7 +487,7 @@ impl Sidecar<'_> {
         &self,
         destination: &Destination,
         selection: &Selection,
-        excluded: &[Account],
+        excluded: &BTreeSet<Account>,
     ) -> Outbound {
         let (services, lookups) = Default::default();
         let recorder = Recorder { mesh: self.mesh, services, lookups };
@@ -420,20 +498,31 @@ impl Sidecar<'_> {
         let mut external = ExternalUse::default();
         let mut costs = OutboundCosts::default();
         let site = self.site();
-        for to in plan.destinations().collect::<BTreeSet<_>>() {
-            let select = || self.select(&to.service, recorder.record(&to.service), excluded);
-            let policies = &*backends.entry(to.service.clone()).or_insert_with(select);
-            let settings = policies.cluster(&to.service, cx);
-            let cluster = ClusterPlan {
-                balancer: settings.balancer.unwrap_or(plan.balancer),
-                ..self.cluster(to, &settings, &mut external)
-            };
+        let destinations = Vec::from_iter(BTreeSet::from_iter(plan.destinations()));
+        for subsets in destinations.chunk_by(|first, second| first.service == second.service) {
+            let service = &subsets[0].service;
+            let policies = self.select(service, recorder.record(service), excluded);
+            let settings = policies.cluster(service, cx);
+            let charged = policies.charged_items(service, cx);
 
-            costs.add_cluster(site, &policies.charged_items(&to.service, cx), &cluster);
-            clusters.push((to.clone(), self.world.cache().clusters.intern(&cluster)));
+            for &to in subsets {
+                let cluster = ClusterPlan {
+                    balancer: settings.balancer.unwrap_or(plan.balancer),
+                    ..self.cluster(to, &settings, &mut external)
+                };
+                costs.add_cluster(site, &charged, &cluster);
+                clusters.push((to.clone(), self.world.cache().clusters.intern(&cluster)));
+            }
+            backends.insert(service.clone(), policies);
         }
 
+        let subsets = clusters.iter().map(|(to, _)| to).filter(|to| !to.tags.is_empty());
         let size = OutboundSize {
+            subset_endpoints: subsets
+                .skip(1)
+                .filter_map(|to| self.mesh.facts(&to.service))
+                .map(|facts| facts.size_class)
+                .sum(),
             routes: plan.routes.iter().map(|route| route.retries.len().max(1)).sum(),
             clusters: clusters.iter().map(|(_, cluster)| -> &ClusterPlan { cluster }).collect(),
         };
@@ -462,7 +551,6 @@ impl Sidecar<'_> {
             context: self.mesh.context.clone(),
             mode: (self.mesh.mtls.sends_tls, self.mesh.uses_egress()),
             tls: self.whole.settings.tls.clone(),
-            tags_header: self.tags_header.clone(),
             selection: selection.clone(),
             backends: backends.into_iter().collect(),
             services: services
@@ -471,6 +559,14 @@ impl Sidecar<'_> {
             lookups: recorder.lookups.take(),
             external,
         };
-        Outbound { plan, notes: report.notes, route, clusters, costs, inputs }
+        Outbound {
+            plan,
+            notes: report.notes,
+            route,
+            clusters,
+            costs,
+            tags_header: self.tags_header.clone(),
+            inputs: Arc::new(inputs),
+        }
     }
 }

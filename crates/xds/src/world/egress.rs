@@ -4,10 +4,11 @@ use std::sync::{Arc, PoisonError};
 
 use higuma_model::spec::ZoneEgress;
 use higuma_model::{Key, Resource};
+use higuma_policy::Tags;
 
 use super::refresh::Stale;
-use super::service::Service;
-use super::sni_routes::{Fallback, SniRoute, subsets_by_sni};
+use super::service::{Health, Service};
+use super::sni_routes::{Fallback, SniRoute, all_subsets, subsets_by_sni};
 use super::subset::{
     Endpoint, Endpoints, LAST_RESORT_EGRESS, Localities, Preference, remote_endpoints,
 };
@@ -84,13 +85,24 @@ impl Service {
     }
 
     /// Returns the routes through which an egress passes TLS to the ingresses of other zones.
-    pub(crate) fn egress_routes(&self, preference: Option<Preference>) -> Arc<[Arc<SniRoute>]> {
+    pub(crate) fn egress_routes(
+        &self,
+        preference: Option<Preference>,
+        budget: &mut RouteBudget,
+    ) -> Arc<[Arc<SniRoute>]> {
+        let full: Vec<_> =
+            self.remotes().flat_map(|it| &it.sets).map(|(tags, _)| &**tags).collect();
+        let request =
+            RouteRequest { preference: preference.clone(), detail: budget.detail(self, &full) };
+
         let mut cached = self.egress_routes.lock().unwrap_or_else(PoisonError::into_inner);
-        cached.take_if(|(known, _)| *known != preference);
+        cached.take_if(|(known, _)| *known != request);
         let build = || {
-            let full: Vec<_> =
-                self.remotes().flat_map(|it| &it.sets).map(|(tags, _)| &**tags).collect();
-            let routes = subsets_by_sni(self, &full).into_iter().map(|(sni, sets)| {
+            let subsets = match request.detail {
+                Detail::AllSubsets => all_subsets(self, &full),
+                Detail::FirstSubsets(count) => self.subset_tags().take(count).cloned().collect(),
+            };
+            let routes = subsets_by_sni(self, subsets, &full).into_iter().map(|(sni, sets)| {
                 let (sni, tags) = (Arc::<str>::from(sni), &sets[0]);
                 let endpoints = Endpoints {
                     failover_threshold: preference.as_ref().map(|it| it.locality.threshold),
@@ -99,14 +111,67 @@ impl Service {
                 let is_full = full
                     .iter()
                     .any(|all| all.len() == tags.len() + 1 && super::includes(all, tags));
-                let fallback = is_full
-                    .then(|| Fallback::new(self, tags, super::service::Health::Ready))
-                    .flatten();
+                let fallback = match request.detail {
+                    Detail::AllSubsets if is_full => Fallback::new(self, tags, Health::Ready),
+                    Detail::FirstSubsets(_) if tags.is_empty() && self.is_tag() => {
+                        Some(Fallback::any_subset(self))
+                    }
+                    _ => None,
+                };
                 Arc::new(SniRoute::new(self, tags, endpoints, fallback))
             });
-            (preference.clone(), routes.collect())
+            (request.clone(), routes.collect())
         };
-        cached.get_or_insert_with(build).1.clone()
+
+        let (_, routes) = cached.get_or_insert_with(build);
+        budget.routes = budget.routes.saturating_sub(routes.len());
+        routes.clone()
+    }
+}
+
+/// What an egress's routes for a service depend on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct RouteRequest {
+    preference: Option<Preference>,
+    detail: Detail,
+}
+
+/// The subsets of a service that have their own route at an egress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Detail {
+    AllSubsets,
+    /// The whole service and some that routes select. Others go to any zone with the service, whose
+    /// ingress selects the instances.
+    FirstSubsets(usize),
+}
+
+/// What the routes of one mesh may still take at an egress. Other zones decide how many tags there are.
+pub(crate) struct RouteBudget {
+    routes: usize,
+    /// Comparisons of a subset with a tag set.
+    comparisons: usize,
+}
+
+impl RouteBudget {
+    pub(crate) const PER_MESH: Self = Self { routes: 8192, comparisons: 8 << 20 };
+    const COMPARISONS_PER_SERVICE: usize = 256 << 10;
+
+    /// One zone's services must not take the canary routes of another's.
+    const GUARANTEED_SUBSETS: usize = 8;
+
+    fn detail(&mut self, service: &Service, full: &[&Tags]) -> Detail {
+        let comparisons = self.comparisons.min(Self::COMPARISONS_PER_SERVICE);
+        let affordable = (comparisons / full.len().max(1)).min(self.routes);
+
+        let selected = service.subset_tags().count();
+        let all = selected + full.iter().map(|tags| tags.len()).sum::<usize>();
+        if all <= affordable {
+            self.comparisons -= all * full.len();
+            return Detail::AllSubsets;
+        }
+
+        self.comparisons -= selected.min(affordable) * full.len();
+        Detail::FirstSubsets(selected.min(affordable.max(Self::GUARANTEED_SUBSETS)))
     }
 }
 

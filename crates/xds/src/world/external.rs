@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use higuma_meter::Steps;
 use higuma_model::spec::{EGRESS_IDENTITY, PROTOCOL_TAG, SERVICE_TAG, Tags, ZONE_TAG};
 use higuma_model::{Backing, Key, Kind, holds_ca_key, is_internal_secret};
 use higuma_policy::services::{ExternalEndpoint, ExternalServers, Origination, Pem, Source};
@@ -14,6 +15,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
 use super::MeshWorld;
+use super::affected::MATCHING_STEPS;
 use super::egress::Egress;
 use super::permissions::{LazyAccess, PermissionCache};
 use super::service::{Instance, MAX_PORTS, Members, Service, ServiceFacts, includes};
@@ -29,7 +31,7 @@ pub(crate) struct External {
     pub(crate) endpoints: Vec<ExternalEndpoint>,
     /// Whether transparent proxies also take calls to the endpoints' own addresses.
     pub(crate) intercepts: bool,
-    /// Fails if Envoy would reject a certificate or key.
+    /// Fails if Envoy would reject a certificate or key, or if its policies are unknown.
     pub(crate) tls: Result<Option<Arc<Origination<Pem>>>, Problem>,
     /// Its inbound policies, and the callers that they allow.
     pub(crate) selection: Selection,
@@ -37,13 +39,25 @@ pub(crate) struct External {
 }
 
 /// What the external services of a mesh share during one update.
-#[derive(Default)]
 pub(super) struct ExternalCache {
+    /// For selecting the policies of ExternalServices.
+    steps: Steps,
     permissions: PermissionCache,
     /// Whether each Secret has the key of a CA.
     ca_keys: HashMap<String, bool>,
     /// Whether each CA bundle is valid.
     bundles: HashMap<Pem, bool>,
+}
+
+impl Default for ExternalCache {
+    fn default() -> Self {
+        Self {
+            steps: MATCHING_STEPS,
+            permissions: PermissionCache::default(),
+            ca_keys: HashMap::new(),
+            bundles: HashMap::new(),
+        }
+    }
 }
 
 impl External {
@@ -116,6 +130,10 @@ impl MeshWorld {
         service: &str,
         cache: &mut ExternalCache,
     ) -> Vec<Arc<External>> {
+        let own = self.externals.iter().filter(|(_, spec)| spec.service() == service);
+        let select = |tags| cache.steps.run(|| self.select_by_tags(zone, tags));
+        let selections = Vec::from_iter(own.clone().map(|(_, spec)| &spec.tags).map(select));
+
         let mut external = |key: Key,
                             tags: Tags,
                             servers: &ExternalServers,
@@ -156,15 +174,28 @@ impl MeshWorld {
             let selection = self.policies.for_external(&port.meta, zone);
             return vec![Arc::new(external(key, tags.into_iter().collect(), servers, selection))];
         }
-        let own = self.externals.iter().filter(|(_, spec)| spec.service() == service);
-        let own = own.map(|(key, spec)| {
+
+        let mut externals = Vec::new();
+        for ((key, spec), selection) in own.zip(selections) {
             // It belongs to no namespace, whatever its tags say.
-            let selection = self.select_by_tags(zone, &spec.tags);
-            let selection = Some(selection.without(|policy| policy.role() != PolicyRole::System));
-            let found = external(key.clone(), spec.tags.clone(), &spec.servers(), selection);
-            Arc::new(External { intercepts: spec.intercepts_address(), ..found })
-        });
-        own.collect()
+            let system = selection
+                .as_ref()
+                .map(|all| all.without(|policy| policy.role() != PolicyRole::System));
+            let mut found = external(
+                key.clone(),
+                spec.tags.clone(),
+                &spec.servers(),
+                Some(system.unwrap_or_default()),
+            );
+            found.intercepts = spec.intercepts_address();
+            if selection.is_none() {
+                let message = "gets no traffic: the mesh's policies have too many selectors to match them with \
+                    all of its ExternalServices";
+                found.tls = Err(Problem::skipped(key, message));
+            }
+            externals.push(Arc::new(found));
+        }
+        externals
     }
 
     /// Returns the problems of the namespaces' permissions for an ExternalService, which is in no namespace.

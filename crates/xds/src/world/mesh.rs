@@ -221,14 +221,20 @@ impl Services for MeshWorld {
         home.is_some_and(|home| home.0 == namespace && zone.is_none_or(|zone| *home.1 == *zone))
     }
 
+    fn namespaces(&self, service: &str) -> BTreeSet<String> {
+        let homes = self.facts(service).into_iter().flat_map(|facts| &facts.namespaces);
+        homes.map(|(namespace, _)| namespace.clone()).collect()
+    }
+
     fn runs_locally_outside(&self, service: &str, namespace: &str) -> bool {
         self.services.get(service).is_some_and(|service| {
-            let homes = service.facts.namespaces.iter();
-            let mut local = homes.filter(|home| home.1 == service.settings.zone).peekable();
+            let homes = &service.facts.namespaces;
+            let is_local = service.facts.zones.contains(&service.settings.zone);
 
             // External servers belong to no namespace.
             !service.facts.externals.is_empty()
-                || local.peek().is_some() && local.all(|home| home.0 != namespace)
+                || is_local
+                    && !homes.contains(&(namespace.to_owned(), service.settings.zone.clone()))
         })
     }
 
@@ -236,7 +242,7 @@ impl Services for MeshWorld {
         let Some(service) = self.service(service).filter(|it| *it.settings.zone != *zone) else {
             return Vec::new();
         };
-        let zones = service.facts.namespaces.iter().map(|(_, zone)| zone);
+        let zones = service.facts.zones.iter();
         zones.filter(|other| ***other != *zone).cloned().collect()
     }
 

@@ -45,6 +45,7 @@ pub use generated::ServiceUpdate;
 pub use hostnames::HostClaim;
 
 pub(crate) use catalog::lookup_key;
+pub(crate) use egress::RouteBudget;
 pub(crate) use external::External;
 pub(crate) use mesh::MeshWorld;
 pub(crate) use service::{Instance, MeshSettings, Service, ServiceFacts, includes};

@@ -11,17 +11,20 @@ use higuma_policy::services::ServicePort;
 use higuma_policy::{Destination, NAMESPACE_LABEL};
 use imbl::OrdMap;
 
-use super::egress::Egress;
+use super::egress::{Egress, RouteRequest};
 use super::external::External;
 use super::hostnames::Host;
 use super::members;
 use super::sni_routes::{SniRoute, sni_routes};
-use super::subset::{Preference, Subset};
+use super::subset::Subset;
 
 /// Maximum number of own ports on which a service can be called by name. Each is a listener.
 pub(super) const MAX_PORTS: usize = 8;
 /// The same for a port of a Kubernetes Service. It has two target ports while a rollout changes that.
 const MAX_TARGET_PORTS: usize = 2;
+
+/// The estimate for a cluster covers this many endpoints.
+const SMALL_SERVICE: usize = 256;
 
 /// Settings common to all services of a mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -110,7 +113,7 @@ pub(crate) struct Service {
     sni_routes: OnceLock<SniRoutes>,
     /// The egresses, if the traffic to its other zones passes through them.
     pub(super) egresses: Option<Arc<[Egress]>>,
-    pub(super) egress_routes: Mutex<Option<(Option<Preference>, SniRoutes)>>,
+    pub(super) egress_routes: Mutex<Option<(RouteRequest, SniRoutes)>>,
 }
 
 type SniRoutes = Arc<[Arc<SniRoute>]>;
@@ -122,8 +125,12 @@ pub(crate) struct ServiceFacts {
     /// The namespaces that have instances, each with its zone. If there are any, an empty name
     /// stands for the instances without a namespace.
     pub(crate) namespaces: BTreeSet<(String, Arc<str>)>,
+    /// The zones of `namespaces`.
+    pub(super) zones: BTreeSet<Arc<str>>,
     /// Whether another zone has instances.
     pub(crate) is_remote: bool,
+    /// The number of local instances rounded up to a power of two, or 0 if they are too few to matter.
+    pub(crate) size_class: usize,
     /// Set unless the service is defined by its tag.
     pub(crate) port: Option<Arc<ServicePort>>,
     /// For a port, the service tags of its instances.
@@ -286,11 +293,15 @@ impl Service {
             egresses: None,
             egress_routes: Mutex::default(),
         };
+        let namespaces = service.namespaces();
+        let instances = service.members.instances.len();
         let is_remote = service.remotes().next().is_some();
         service.facts = Arc::new(ServiceFacts {
             protocol: service.protocol(),
-            namespaces: service.namespaces(),
+            zones: namespaces.iter().map(|(_, zone)| zone.clone()).collect(),
+            namespaces,
             is_remote,
+            size_class: if instances > SMALL_SERVICE { instances.next_power_of_two() } else { 0 },
             ..ServiceFacts::default()
         });
         service
@@ -309,6 +320,7 @@ impl Service {
         let tags = service.all_tag_sets().filter_map(|tags| tags.get(SERVICE_TAG));
         let facts = ServiceFacts {
             protocol: service.facts.protocol.map(|common| common.min(port.spec.protocol())),
+            zones: home.iter().map(|(_, zone)| zone.clone()).collect(),
             namespaces: home.into_iter().collect(),
             is_remote: service.facts.is_remote,
             port: Some(port.clone()),
@@ -347,6 +359,11 @@ impl Service {
     pub(crate) fn subset(&self, tags: &Tags) -> Arc<Subset> {
         let build = || Arc::new(Subset::new(self, tags));
         self.subsets.get(tags).map_or_else(build, |subset| subset.get_or_init(build).clone())
+    }
+
+    /// Returns whether the clients of a subset share its endpoints.
+    pub(crate) fn shares_subset(&self, tags: &Tags) -> bool {
+        self.subsets.contains_key(tags)
     }
 
     /// Returns the tags of the [`shared_subsets`](Self::shared_subsets).

@@ -12,10 +12,15 @@ use higuma_model::Key;
 use higuma_model::spec::{SERVICE_TAG, Tags};
 use higuma_policy::subset_tags;
 
-use super::service::{Health, Service, includes};
+use super::service::{Health, Instance, Service, includes};
 use super::subset::{Endpoints, compact_priorities, instances, local_endpoints};
 use crate::names;
 use crate::proxy::Problem;
+
+/// Each route has its own copy of its endpoints. Once a service's routes have this many for each instance,
+/// those of further subsets get only `MIN_ENDPOINTS`.
+const MAX_ROUTES_PER_INSTANCE: usize = 24;
+const MIN_ENDPOINTS: usize = 32;
 
 /// An SNI and the endpoints that it selects.
 #[derive(Debug)]
@@ -40,6 +45,13 @@ pub(crate) struct Fallback {
 }
 
 impl Fallback {
+    pub(super) fn any_subset(service: &Service) -> Self {
+        Self {
+            pattern: names::any_subset_sni(&service.settings.mesh, &service.name),
+            rank: (Health::Ready, Reverse(0)),
+        }
+    }
+
     /// Returns the fallback of a full tag set. With up to two tags, every subset has its own route.
     pub(super) fn new(service: &Service, tags: &Tags, health: Health) -> Option<Self> {
         let pattern = || names::subset_snis(&service.settings.mesh, &service.name, tags);
@@ -69,19 +81,49 @@ impl SniRoute {
 /// Builds a service's routes, sorted by SNI.
 pub(super) fn sni_routes(service: &Service) -> Arc<[Arc<SniRoute>]> {
     let full: Vec<_> = service.members.sets.keys().map(|tags| &**tags).collect();
-    let by_sni = subsets_by_sni(service, &full).into_iter();
-    by_sni.map(|(sni, sets)| Arc::new(sni_route(service, sni, &sets))).collect()
+
+    // Instances share their tags, so each subset is compared only once with each set.
+    let mut by_set = BTreeMap::<*const Tags, Vec<_>>::new();
+    for (id, instance) in service.members.instances.iter().filter(|(_, instance)| instance.ready) {
+        by_set.entry(Arc::as_ptr(&instance.tags)).or_default().push((id, instance));
+    }
+    let groups =
+        Vec::from_iter(full.iter().filter_map(|tags| by_set.get(&std::ptr::from_ref(*tags))));
+
+    let mut remaining = MAX_ROUTES_PER_INSTANCE * service.members.instances.len();
+    let mut routes = Vec::new();
+    for (sni, sets) in subsets_by_sni(service, all_subsets(service, &full), &full) {
+        let limit = if sets[0].is_empty() { usize::MAX } else { remaining.max(MIN_ENDPOINTS) };
+        let matching =
+            groups.iter().filter(|group| sets.iter().any(|tags| includes(&group[0].1.tags, tags)));
+        let mut selected = Vec::from_iter(matching.copied().flatten().take(limit));
+        selected.sort_by_key(|(id, _)| id);
+        remaining = remaining.saturating_sub(selected.len());
+
+        let selected = selected.into_iter().map(|(_, instance)| *instance);
+        routes.push(Arc::new(sni_route(service, sni, &sets, selected)));
+    }
+    routes.into()
 }
 
-/// Returns the subsets that get a route, given the `full` tag sets of the instances. Those whose SNIs
-/// differ only in case share one, because Envoy cannot distinguish them.
-pub(super) fn subsets_by_sni(service: &Service, full: &[&Tags]) -> BTreeMap<String, Vec<Tags>> {
+/// Returns the subsets that callers may ask for, given the `full` tag sets of the instances.
+pub(super) fn all_subsets(service: &Service, full: &[&Tags]) -> BTreeSet<Tags> {
     let mut sets: BTreeSet<Tags> = service.subset_tags().cloned().collect();
     // The SNI of a port has no tags.
     for full in full.iter().filter(|_| service.is_tag()).map(|tags| subset_tags(tags)) {
         sets.extend(full.iter().map(|(key, value)| Tags::from([(key.clone(), value.clone())])));
         sets.insert(full);
     }
+    sets
+}
+
+/// Returns those of the `sets` that have instances. Those whose SNIs differ only in case share a route,
+/// because Envoy cannot distinguish them.
+pub(super) fn subsets_by_sni(
+    service: &Service,
+    sets: BTreeSet<Tags>,
+    full: &[&Tags],
+) -> BTreeMap<String, Vec<Tags>> {
     let mut by_sni = BTreeMap::<String, Vec<Tags>>::new();
     for tags in sets.into_iter().filter(|tags| full.iter().any(|set| includes(set, tags))) {
         let sni = names::sni(&service.settings.mesh, &service.name, &tags).to_ascii_lowercase();
@@ -90,7 +132,12 @@ pub(super) fn subsets_by_sni(service: &Service, full: &[&Tags]) -> BTreeMap<Stri
     by_sni
 }
 
-fn sni_route(service: &Service, sni: String, sets: &[Tags]) -> SniRoute {
+fn sni_route<'a>(
+    service: &Service,
+    sni: String,
+    sets: &[Tags],
+    selected: impl Iterator<Item = &'a Arc<Instance>>,
+) -> SniRoute {
     let mut problems = Vec::new();
     let mesh = &service.settings.mesh;
     if sni.len() > names::MAX_SNI_BYTES {
@@ -111,8 +158,7 @@ fn sni_route(service: &Service, sni: String, sets: &[Tags]) -> SniRoute {
         );
         problems.push(Problem::new(&Key::mesh_resource(mesh), message));
     }
-    let selectors: Vec<&Tags> = sets.iter().collect();
-    let addresses = instances(service, &selectors, &mut problems);
+    let addresses = instances(service, selected, &mut problems);
     let mut endpoints = compact_priorities(local_endpoints(service, &addresses, 0));
     endpoints.entry((0, service.settings.zone.clone())).or_default();
     let mut tags = sets[0].clone();

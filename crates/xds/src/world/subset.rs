@@ -166,6 +166,9 @@ impl Preference {
     }
 }
 
+/// An ingress with more tag sets in a subset gets no labels, so retries do not avoid it.
+const MAX_LABELED_SETS: usize = 32;
+
 /// Labels each endpoint of a subset with the omitted tag sets that all instances behind it have.
 fn labels(service: &Service, subset: &Tags) -> BTreeMap<(IpAddr, u16), Vec<String>> {
     let mut labels = BTreeMap::<_, Vec<String>>::new();
@@ -175,14 +178,23 @@ fn labels(service: &Service, subset: &Tags) -> BTreeMap<(IpAddr, u16), Vec<Strin
 
     let instances = service.members.instances.values();
     let instances = Vec::from_iter(instances.filter(|at| includes(&at.tags, subset)));
+
+    let mut remotes = Vec::new();
+    for remote in service.remotes() {
+        let sets = remote.sets.iter().map(|(tags, _)| tags).filter(|tags| includes(tags, subset));
+        let sets = Vec::from_iter(sets.take(MAX_LABELED_SETS + 1));
+        if (1..=MAX_LABELED_SETS).contains(&sets.len()) {
+            remotes.push((remote, sets));
+        }
+    }
+
     for omitted in service.omitted_hosts.keys() {
         let label = LazyCell::new(|| names::host_label(omitted));
         let local = instances.iter().filter(|at| includes(&at.tags, omitted));
-        let remote = service.remotes().filter(|remote| {
-            let mut sets = remote.sets.iter().filter(|(tags, _)| includes(tags, subset)).peekable();
-            sets.peek().is_some() && sets.all(|(tags, _)| includes(tags, omitted))
-        });
-        let remote = remote.flat_map(|remote| remote.addresses.iter().map(|ip| (*ip, remote.port)));
+        let remote =
+            remotes.iter().filter(|(_, sets)| sets.iter().all(|tags| includes(tags, omitted)));
+        let remote =
+            remote.flat_map(|(remote, _)| remote.addresses.iter().map(|ip| (*ip, remote.port)));
         for address in local.map(|at| (at.address, at.port)).chain(remote) {
             labels.entry(address).or_default().push(String::clone(&label));
         }
@@ -196,18 +208,15 @@ const MAX_PROBLEMS: usize = 8;
 /// Local instances by address and port.
 type Instances = BTreeMap<(IpAddr, u16), Arc<Instance>>;
 
-/// Returns the matching local instances by address. Reports duplicate addresses, because Envoy
+/// Returns the `selected` local instances by address. Reports duplicate addresses, because Envoy
 /// would drop one of them. A silent instance yields its address.
-pub(super) fn instances(
+pub(super) fn instances<'a>(
     service: &Service,
-    selectors: &[&Tags],
+    selected: impl Iterator<Item = &'a Arc<Instance>>,
     problems: &mut Vec<Problem>,
 ) -> Instances {
     let mut by_address = Instances::new();
-    for instance in service.members.instances.values() {
-        if !instance.ready || !selectors.iter().any(|tags| includes(&instance.tags, tags)) {
-            continue;
-        }
+    for instance in selected {
         let addr = (instance.address, instance.port);
         match by_address.get(&addr).filter(|other| !other.silent).map(|other| &other.dataplane) {
             Some(_) if instance.silent => {}
@@ -293,7 +302,9 @@ fn endpoints(
     preference: Option<&Preference>,
     problems: &mut Vec<Problem>,
 ) -> Localities {
-    let local = instances(service, &[tags], problems);
+    let ready = service.members.instances.values().filter(|instance| instance.ready);
+    let local =
+        instances(service, ready.filter(|instance| includes(&instance.tags, tags)), problems);
     let (remote, scale) = remote_localities(service, tags, preference, &local, problems);
     let mut localities = local_endpoints(service, &local, scale);
     if let Some((preference, endpoints)) =

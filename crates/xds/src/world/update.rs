@@ -29,14 +29,6 @@ impl World {
 
     /// Applies a delta and returns only the effects of service changes.
     pub(super) fn index(&mut self, delta: &Delta) -> Affected {
-        // The size of an index follows from the stored state, and must not fail the request that builds it.
-        higuma_meter::exempt(|| {
-            let stale = self.replace_resources(delta);
-            self.refresh(stale)
-        })
-    }
-
-    fn replace_resources(&mut self, delta: &Delta) -> Stale {
         let mut stale = Stale::default();
         stale.is_initial = self.meshes.is_empty();
         let removed = delta.removed.iter().map(|resource| (&resource.key, None));
@@ -44,6 +36,7 @@ impl World {
         // A new Dataplane finds its MeshServices in an index, but a new MeshService has to search.
         let (first, rest): (Vec<_>, Vec<_>) = upserts.partition(|(key, _)| key.kind().has_status());
         for (key, resource) in removed.chain(first).chain(rest) {
+            higuma_meter::checkpoint();
             self.problems.remove(key);
             let result = match key.kind() {
                 kind if kind.has_status() => self.set_service(key, resource, &mut stale),
@@ -67,7 +60,7 @@ impl World {
             };
             self.set_problems(key, result.err().into_iter().collect());
         }
-        stale
+        self.refresh(stale)
     }
 
     fn insert(&mut self, resource: &Arc<Resource>, stale: &mut Stale) -> Result<(), Problem> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use higuma_meter::Limits;
+use higuma_meter::{Limits, Steps};
 use higuma_model::{Account, Delta, Key, Kind, Loopback, Owner, QuotaScope, Quotas};
 use higuma_xds::{Footprint, Impact, Proxy, ProxyConfig, Reduction, ResourceType, World};
 use serde_json::{Value, json};
@@ -259,6 +259,58 @@ fn owner_pays_once_for_a_shared_resource_until_it_is_dropped() {
 
     drop(first);
     second.charge_config(&other, None).unwrap();
+}
+
+#[test]
+fn owner_pays_for_many_small_resources() {
+    let quotas = Quotas::new(u64::MAX, vec!["namespace.configuration=1500KiB".parse().unwrap()]);
+    let world =
+        World::new(cases::ZONE, Loopback::Denied, &cases::snapshot(&[])).with_quotas(quotas.into());
+    let accounts =
+        [Account { owner: Owner::Global, scope: QuotaScope::Namespace, name: "shop".into() }];
+
+    let mut web = pod(1);
+    web["name"] = "web".into();
+    let outbound =
+        |port| json!({"port": port, "tags": {"kuma.io/service": format!("absent-{port}")}});
+    web["networking"]["outbound"] = (1000..2000).map(outbound).collect();
+    let shared = configure([web.clone()]).config;
+    let other = configure([web]).config;
+
+    let mut first = Footprint::new(&world, &accounts);
+    let mut second = Footprint::new(&world, &accounts);
+    first.charge_config(&shared, None).unwrap();
+    second.charge_config(&shared, None).unwrap();
+    second.charge_config(&other, None).unwrap_err();
+
+    drop(first);
+    second.charge_config(&other, None).unwrap();
+}
+
+#[test]
+fn producers_cannot_be_multiplied_by_each_other() {
+    let timeout = |number| {
+        let to = json!({"targetRef": {"kind": "MeshService", "name": SERVICE}, "default": {"idleTimeout": "1s"}});
+        in_namespace("evil", policy("MeshTimeout", &format!("t{number}"), json!({"to": [to]})))
+    };
+    assert_eq!(skipped(&configure((0..100).map(timeout))).len(), 0);
+    assert_eq!(skipped(&configure((0..500).map(timeout))).len(), 500);
+}
+
+#[test]
+fn clients_do_not_repeat_an_outbound_that_exceeds_a_quota() {
+    let route = producer_route((0..400).map(|number| rule("Exact", &format!("/{number:0700}"))));
+    let manifests = [MESH.to_owned(), pod(0).to_string(), route.to_string()].join("\n---\n");
+    let world =
+        World::new(cases::ZONE, Loopback::Denied, &cases::snapshot(&cases::resources(&manifests)));
+    let proxy = Proxy::new(Key::new(Kind::Dataplane, "default", "web"), cases::ZONE.into());
+    let identity = cases::identity();
+    let configure = || higuma_xds::configure(&world, &proxy, identity);
+
+    assert!(Steps(50_000).run(configure).is_none());
+    let first = configure();
+    assert_eq!(skipped(&first), ["route"]);
+    assert_eq!(Steps(50_000).run(configure).unwrap().config, first.config);
 }
 
 #[test]

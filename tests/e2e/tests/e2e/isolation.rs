@@ -324,6 +324,10 @@ async fn revocation_closes_open_connections() -> Result<()> {
     assert_closes(&lab, "partner", apply(&lab, &permission, "--yes").ok()).await?;
 
     // Nor would a revoked caller learn of a denial, even if its signing key was deleted first.
+    let token =
+        lab.cli("generate dataplane-token --mesh default --valid-for 1h --name web").ok().await?;
+    lab.write("proxies/web.token", token.stdout.trim())?;
+    lab.restart("web-dp").await?;
     apply(&lab, ALLOW_ALL, "--yes").ok().await?;
     wait_status(&lab, "partner", 200).await?;
     lab.cli("token rotate-key --dataplanes-of default").ok().await?;

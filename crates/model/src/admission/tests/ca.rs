@@ -229,3 +229,22 @@ fn role_cannot_accumulate_cas() {
     assert!(as_role.put(mesh.clone(), None).unwrap_err().to_string().contains("16 CAs"));
     put(&snapshot, &Role::Global, mesh).unwrap();
 }
+
+#[test]
+fn role_cannot_accumulate_ledgers_by_recreating_its_mesh() {
+    let snapshot = testing::snapshot((0..256).map(|number| {
+        let mut ledger = testing::secret("default", "any", b"{}", Owner::Global, 1);
+        ledger.key = Key::new(Kind::GlobalSecret, "", &format!("zone-ca-ledger-{number}"));
+        ledger.labels.insert(labels::CA_MESH.to_owned(), "default".to_owned());
+        ledger
+    }));
+    let create = |principal, mesh: &str| {
+        let document = testing::mesh(mesh).mtls("ca-1").document();
+        Admission { principal, ..admission(&snapshot, &Role::Global) }.put(document, None)
+    };
+
+    let role = Principal::User(higuma_policy::Capabilities::ALL);
+    assert!(create(role, "default").unwrap_err().to_string().contains("has had 256 CAs"));
+    create(role, "other").unwrap();
+    create(Principal::Administrator, "default").unwrap();
+}

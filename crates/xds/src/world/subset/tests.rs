@@ -195,3 +195,26 @@ fn namespace_tag_without_label_is_ignored() {
     let world = World::new("east", Loopback::Denied, &state);
     assert!(world.mesh("default").unwrap().facts("api").unwrap().namespaces.is_empty());
 }
+
+#[test]
+fn egress_has_one_route_for_a_service_with_too_many_tags() {
+    let routes = |sets: usize| {
+        let mut ingress = zone_ingress("west").zone("west").advertised("10.9.0.1", 10_001);
+        for number in 0..sets {
+            ingress = ingress.available("default", &[API[0], ("id", &number.to_string())], 1);
+        }
+        let state = snapshot([test_mesh(false), ingress.resource(Owner::zone("west"), 1)]);
+        let world = World::new("east", Loopback::Denied, &state);
+
+        let mut budget = egress::RouteBudget::PER_MESH;
+        world.mesh("default").unwrap().service("api").unwrap().egress_routes(None, &mut budget)
+    };
+    assert!(routes(100).len() > 100);
+
+    let routes = routes(500);
+    assert_eq!(routes.len(), 1);
+    let pattern = &routes[0].fallback.as_ref().unwrap().pattern;
+    let pattern = regex::Regex::new(&format!("^{pattern}$")).unwrap();
+    assert!(pattern.is_match("api{id=7,mesh=default,version=v1}"));
+    assert!(!pattern.is_match("api{id=7,mesh=default-2}"));
+}
