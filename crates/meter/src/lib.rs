@@ -140,6 +140,11 @@ impl Limits {
         set_current(enclosing);
         result.map_err(downcast_or_resume)
     }
+
+    /// Runs an [`exempt`] part of the current computation, and interrupts all of it if that exceeds these limits.
+    pub fn run_separately<T>(self, compute: impl FnOnce() -> T) -> T {
+        exempt(|| self.run(compute)).unwrap_or_else(|reason| resume_unwind(Box::new(reason)))
+    }
 }
 
 /// Runs `compute` without counting it toward the current [`Limits`]. Something else must bound its cost.
@@ -290,6 +295,7 @@ mod tests {
         let run = |kilobytes| TEN_KB.run(|| [exempt(|| allocate(100)), allocate(kilobytes)]);
         assert!(run(9).is_ok());
         assert!(run(11).is_err());
+        assert!(Limits::UNLIMITED.run(|| TEN_KB.run_separately(|| allocate(11))).is_err());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use higuma_meter::exempt;
+use higuma_meter::Limits;
 use higuma_model::{Owner, Resource, Snapshot};
 use higuma_xds::ZoneIndex;
 use http::StatusCode;
@@ -20,6 +20,8 @@ const MAX_INDEXES: usize = 8;
 /// Every index includes what all zones share, so one zone can make each of them large. This bounds the
 /// [`ZoneIndex::source_bytes`] of those that are kept, and of those that a request builds outside its limits.
 const MAX_SOURCE_BYTES: u64 = 16 << 20;
+/// What each of the latter may take.
+const INDEX_LIMITS: Limits = Limits { memory: 512 << 20, ..Limits::UNLIMITED };
 
 pub(crate) const TITLE: &str = "Could not evaluate the policies";
 
@@ -38,8 +40,11 @@ impl Indexes {
         let mut total_bytes = 0;
         let mut is_exempt = true;
         for zone in zones {
-            let index =
-                if is_exempt { exempt(|| self.get(state, zone)) } else { self.get(state, zone) };
+            let index = if is_exempt {
+                INDEX_LIMITS.run_separately(|| self.get(state, zone))
+            } else {
+                self.get(state, zone)
+            };
             total_bytes += index.source_bytes();
             // The next one is likely to be as large.
             is_exempt = total_bytes + index.source_bytes() <= MAX_SOURCE_BYTES;
@@ -121,5 +126,5 @@ pub(crate) async fn with_index<T: Send + 'static>(
     task: impl FnOnce(&ZoneIndex) -> T + Send + 'static,
 ) -> Result<T, ApiError> {
     let (indexes, state, zone) = (api.slots.indexes.clone(), state.clone(), zone.to_owned());
-    evaluate(api, move || task(&exempt(|| indexes.get(&state, &zone)))).await
+    evaluate(api, move || task(&INDEX_LIMITS.run_separately(|| indexes.get(&state, &zone)))).await
 }

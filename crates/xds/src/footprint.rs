@@ -24,8 +24,11 @@ const UNTRACKED_BYTES: usize = 16 << 10;
 /// What a namespace or service can always have, even if the others have filled its mesh.
 const GUARANTEED_BYTES: u64 = 1 << 20;
 
-/// Reduced plans can take this many times the quota, so that a full account still receives denials.
-const REDUCED_HEADROOM: u64 = 2;
+/// The percentage of the quota that a plan can take. A reduced one has more, so that a full account still
+/// receives denials, and one without logs more again, for the first copy of the listeners that it then shares.
+const FULL_PERCENT: u64 = 100;
+const REDUCED_PERCENT: u64 = 200;
+const WITHOUT_LOGS_PERCENT: u64 = 220;
 
 /// A reduced plan skips the policies of the accounts that cause at least one in this many charged bytes.
 const SKIPPED_SHARE_DIVISOR: usize = 4;
@@ -36,9 +39,11 @@ type LargeResources = BTreeMap<(ResourceType, Arc<str>), Arc<Encoded>>;
 pub(crate) fn largest_accounts(full: &ProxyConfig) -> Vec<Account> {
     let mut by_account = BTreeMap::<&Account, Holdings>::new();
     for bound in &full.dependencies.state.outbounds {
-        let resources = large_resources(&envoy::outbound(bound));
+        let config = envoy::outbound(bound);
+        let mut blocks = large_blocks(&large_resources(&config));
+        blocks.extend(small_blocks(&small_resources(&config)));
         for account in bound.outbound.costs.accounts() {
-            by_account.entry(account).or_default().add(&large_blocks(&resources));
+            by_account.entry(account).or_default().add(&blocks);
         }
     }
 
@@ -152,9 +157,18 @@ impl Footprint {
             return Ok(());
         }
 
-        let headroom = if reduction.is_some() { REDUCED_HEADROOM } else { 1 };
+        let percent = match reduction {
+            None => FULL_PERCENT,
+            Some(reduction) if reduction.skips_outbound_logs() => WITHOUT_LOGS_PERCENT,
+            Some(_) => REDUCED_PERCENT,
+        };
         let large = large_resources(config);
-        let small = small_resources(config);
+        let mut small = small_resources(config);
+        if small_blocks(&small).iter().map(|block| block.charged_bytes).sum::<usize>()
+            < UNTRACKED_BYTES
+        {
+            small = Vec::new();
+        }
 
         let mut added = large_blocks(&large);
         added.extend(small_blocks(difference(&small, &self.small)));
@@ -164,7 +178,7 @@ impl Footprint {
         let private_bytes = Box::new(config.private_endpoint_bytes);
         added.extend(private_block(&private_bytes));
         removed.extend(private_block(&self.private_bytes));
-        self.replace(&added, &removed, headroom)?;
+        self.replace(&added, &removed, percent)?;
 
         self.private_bytes = private_bytes;
         self.large = large;
@@ -191,7 +205,7 @@ impl Footprint {
             }
         }
 
-        self.replace(&large_blocks(&resources), &large_blocks(&self.large), 1)?;
+        self.replace(&large_blocks(&resources), &large_blocks(&self.large), FULL_PERCENT)?;
         self.large = resources;
         Ok(())
     }
@@ -200,7 +214,7 @@ impl Footprint {
         &self,
         added: &[Block],
         removed: &[Block],
-        headroom: u64,
+        percent: u64,
     ) -> Result<(), FootprintExceeded> {
         if added.is_empty() && removed.is_empty() {
             return Ok(());
@@ -216,7 +230,7 @@ impl Footprint {
             let after = holdings.bytes as u64;
             changed.push(holdings);
 
-            if !is_guaranteed && after > before.max(total.limit.saturating_mul(headroom)) {
+            if !is_guaranteed && after > before.max(total.limit.saturating_mul(percent) / 100) {
                 for mut holdings in changed {
                     holdings.add(removed);
                     holdings.remove(added);
@@ -276,11 +290,6 @@ fn small_resources(config: &Config) -> Vec<Arc<Encoded>> {
         config.clusters.values().chain(config.routes.values()).chain(config.filters.values());
     let others = others.filter(|resource| resource.body().len() < MIN_CHARGED_BYTES);
     let mut small = Vec::from_iter(config.listeners.values().chain(others).cloned());
-
-    let charged_bytes: usize = small_blocks(&small).iter().map(|block| block.charged_bytes).sum();
-    if charged_bytes < UNTRACKED_BYTES {
-        return Vec::new();
-    }
 
     small.sort_unstable_by_key(Arc::as_ptr);
     small.shrink_to_fit();

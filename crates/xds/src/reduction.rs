@@ -17,6 +17,8 @@ const MAX_REDUCED_BYTES: usize = 8 << 10;
 enum Level {
     /// Producer policies, and other large outbound policies.
     Outbounds,
+    /// A log names its proxy, so without it the replicas of a service share their listeners.
+    OutboundLogs,
     NamespaceSettings,
     SystemSettings,
     /// This comes last, because an inbound that loses one denies all calls.
@@ -24,8 +26,9 @@ enum Level {
 }
 
 impl Level {
-    const ALL: [Self; 4] = [
+    const ALL: [Self; 5] = [
         Self::Outbounds,
+        Self::OutboundLogs,
         Self::NamespaceSettings,
         Self::SystemSettings,
         Self::NamespacePermissions,
@@ -77,6 +80,10 @@ impl Reduction {
     /// Returns whether the charged outbound policies of `account` are skipped.
     pub(crate) fn skips(&self, account: &Account) -> bool {
         self.accounts.as_ref().is_none_or(|accounts| accounts.contains(account))
+    }
+
+    pub(crate) fn skips_outbound_logs(&self) -> bool {
+        self.level >= Level::OutboundLogs
     }
 
     /// Returns the policies of an inbound that are skipped: the largest of each level so far.

@@ -10,7 +10,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use super::{Account, Metric, QuotaScope};
 use crate::admission::application_namespace;
 use crate::policy_scope::zone_copy_key;
-use crate::spec::{ClusterService, SERVICE_TAG, Tags};
+use crate::spec::{AvailableService, ClusterService, SERVICE_TAG, Tags};
 use crate::{Audience, Author, Key, Kind, Labels, Owner, Resource, labels};
 
 /// What storing and indexing a resource costs besides its content, so that small ones are not free.
@@ -111,6 +111,7 @@ fn dataplane_charges(resource: &Resource, mut common: Vec<Item>) -> Vec<Charge> 
     let mut with_services = common.clone();
     for Tagged { tags, .. } in &inbound {
         with_services.push(Item::distinct(Metric::Services, (mesh, tags.get(SERVICE_TAG))));
+        with_services.extend(subsets(mesh, tags));
     }
 
     let mut charges = Vec::new();
@@ -120,14 +121,9 @@ fn dataplane_charges(resource: &Resource, mut common: Vec<Item>) -> Vec<Charge> 
     }
 
     if let Some(namespace) = resource.labels.get(labels::NAMESPACE) {
-        let mut items = with_services;
-        for Tagged { tags, .. } in &inbound {
-            items.extend(subsets(mesh, tags));
-        }
-
         // A token for one mesh can name any namespace, and must not spend what that has in another.
         let name = if is_vm { &format!("{mesh}/{namespace}") } else { namespace };
-        charges.push(Charge::new(resource, QuotaScope::Namespace, name, items));
+        charges.push(Charge::new(resource, QuotaScope::Namespace, name, with_services));
         return charges;
     }
 
@@ -234,7 +230,13 @@ fn zone_items(resource: &Resource) -> Vec<Item> {
     let mut items = vec![Item::Amount(Metric::Storage, padding)];
     if resource.key.kind() == Kind::ZoneIngress {
         items.push(Item::Amount(Metric::Ingresses, 1));
-        for offer in parse::<Ingress>(resource).available_services {
+
+        let offers = parse::<Ingress>(resource).available_services;
+        let tags: usize = offers.iter().map(|offer| offer.tags.len()).sum();
+        let min_bytes = (tags * AvailableService::MIN_TAG_BYTES) as u64;
+        items.push(Item::Amount(Metric::Shared, min_bytes.saturating_sub(stored_bytes(resource))));
+
+        for offer in offers {
             items.push(Item::distinct(Metric::Services, (offer.mesh, offer.tags.get(SERVICE_TAG))));
         }
     }

@@ -200,6 +200,8 @@ const fn default_limit(scope: QuotaScope, metric: Metric, total: u64) -> Option<
         (QuotaScope::Namespace, Metric::ProxyMemory) => 8 * MIB,
         (QuotaScope::Namespace, Metric::OmittedHosts) => 16,
 
+        // Each is a cluster in the ingresses, which all meshes share.
+        (QuotaScope::Vms, Metric::Subsets) => 50_000,
         (QuotaScope::Vms, Metric::Storage) => 128 * MIB,
         (QuotaScope::Vms, Metric::Shared) => 4 * MIB,
         (QuotaScope::Vms, Metric::Services | Metric::MeshServices) => 4_000,

@@ -48,3 +48,8 @@ pub struct AvailableService {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub callers: Vec<String>,
 }
+
+impl AvailableService {
+    /// What a tag counts as at least, because a short one takes as much memory in every other zone.
+    pub const MIN_TAG_BYTES: usize = 32;
+}

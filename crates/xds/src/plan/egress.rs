@@ -16,14 +16,14 @@ use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
 use higuma_policy::plan::{Access, ClusterSettings, HealthCheck, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::services::{Origination, Pem};
 use higuma_policy::{
-    Context, Labels, Policy, PolicyRole, Report, Selection, Selector, Severity, subset_tags,
+    Context, Labels, PolicyRole, Report, Selection, Selector, Severity, subset_tags,
 };
 
 use super::costs::CLUSTER_BYTES;
 use super::inbound::{route_to, routes};
 use super::{
     Authorization, ClusterPlan, Direction, Discovery, EgressChain, FilterKind, FilterPlan, Handler,
-    HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan, RouteTable, WholeProxy, policy_key,
+    HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan, RouteTable, WholeProxy,
 };
 use crate::cache::Shared;
 use crate::proxy::{Problem, Proxy};
@@ -59,6 +59,13 @@ struct SelectionSteps {
     without_producers: Steps,
 }
 
+/// What the outbound policies say about an external service.
+struct OutboundSettings {
+    cluster: ClusterSettings,
+    /// What each of its clusters is charged for them.
+    bytes: u64,
+}
+
 /// The state of an egress's plan while the meshes are added.
 struct Egress<'a> {
     world: &'a World,
@@ -89,7 +96,7 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
         spellings: BTreeMap::new(),
         bytes_by_mesh: BTreeMap::new(),
     };
-    for (_, mesh) in world.meshes().filter(|(_, mesh)| mesh.mtls.takes_tls) {
+    for (name, mesh) in world.meshes().filter(|(_, mesh)| mesh.mtls.takes_tls) {
         // Only policies for the whole mesh select a proxy without a name, labels or inbounds.
         let (labels, zone) = (Labels::new(), world.zone());
         let target = higuma_policy::Proxy {
@@ -102,25 +109,35 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
         let (policies, whole) =
             (mesh.policies.outbound_selector(&target), WholeProxy::shared(world, mesh, &target));
 
-        let mut budget = RouteBudget::PER_MESH;
+        let mut budget = RouteBudget::default();
         let mut steps =
             SelectionSteps { with_producers: SELECTION_STEPS, without_producers: SELECTION_STEPS };
         for service in mesh.services().filter(|service| service.leaves_zone()) {
             let selection = egress.select(mesh, service, &policies, &mut steps);
             egress.add_remote(mesh, service, &selection, &mut budget);
+            if service.facts.externals.is_empty() {
+                continue;
+            }
+
+            let cx = Context { mesh: &mesh.context, services: mesh };
+            let outbound = OutboundSettings {
+                cluster: selection.cluster(&service.name, cx),
+                bytes: selection.outbound_steps(&service.name, cx) as u64 * STEP_BYTES,
+            };
             let sets = service.facts.externals.iter().filter(|_| service.is_tag());
             let sets: BTreeSet<_> = sets
                 .map(|it| subset_tags(&it.tags))
                 .chain(service.subset_tags().cloned())
                 .collect();
             for tags in sets {
-                egress.add_external(
-                    mesh,
-                    (service, &tags),
-                    &selection,
-                    whole.settings.tls.as_ref(),
-                );
+                egress.add_external(mesh, (service, &tags), &outbound, whole.settings.tls.as_ref());
             }
+        }
+
+        if budget.is_exhausted() {
+            let message = "other zones have too many subsets, so the egress may send a call to a zone that \
+                lacks its subset: use fewer tags";
+            egress.plan.report(Problem::new(&Key::mesh_resource(name), message));
         }
     }
     let Egress { mut plan, passthrough, chains, .. } = egress;
@@ -139,18 +156,15 @@ impl Egress<'_> {
         policies: &Selector<'_>,
         steps: &mut SelectionSteps,
     ) -> Selection {
-        // This also charges for reading the result, once for each cluster.
-        let externals = service.facts.externals.len();
-        let clusters = if externals == 0 { 1 } else { externals + service.subset_tags().count() };
+        // This also charges for evaluating the result.
+        let is_external = !service.facts.externals.is_empty();
         let charged = |selection: Selection| {
             let selection = selection.without(|policy| {
-                externals == 0 && policy.name().kind != MESH_LOAD_BALANCING_STRATEGY.name
+                !is_external && policy.name().kind != MESH_LOAD_BALANCING_STRATEGY.name
             });
             let producers =
                 selection.policies().filter(|policy| policy.role() == PolicyRole::Producer);
-            higuma_meter::charge(
-                producers.count().pow(2) + clusters * selection.bytes() / BYTES_PER_STEP,
-            );
+            higuma_meter::charge(producers.count().pow(2) + selection.bytes() / BYTES_PER_STEP);
             selection
         };
         if let Some(selection) =
@@ -179,16 +193,7 @@ impl Egress<'_> {
         let cx = Context { mesh: &mesh.context, services: mesh };
         let strategies =
             selection.without(|policy| policy.name().kind != MESH_LOAD_BALANCING_STRATEGY.name);
-        let bytes = strategies.outbound_steps(&service.name, cx) as u64 * STEP_BYTES;
-
-        let mesh_name = &service.settings.mesh;
-        let mut locality = None;
-        if let Some(first) = strategies.policies().map(Policy::name).min()
-            && self.charge(mesh_name, &policy_key(mesh_name, first), bytes)
-        {
-            locality = strategies.cluster(&service.name, cx).locality;
-        }
-
+        let locality = strategies.cluster(&service.name, cx).locality;
         let preference = locality.map(|locality| Preference { locality, values: Vec::new() });
         for route in service.egress_routes(preference, budget).iter() {
             if route.sni.len() <= names::MAX_SNI_BYTES && !self.passthrough.contains_key(&route.sni)
@@ -259,7 +264,7 @@ impl Egress<'_> {
         &mut self,
         mesh: &MeshWorld,
         (service, tags): (&Service, &Tags),
-        selection: &Selection,
+        outbound: &OutboundSettings,
         tls: Option<&Arc<TlsParams>>,
     ) {
         let (mut servers, problems) = service.facts.servers(tags);
@@ -270,14 +275,13 @@ impl Egress<'_> {
             return;
         };
 
-        // The policies are charged before they are evaluated, because all meshes wait for this plan.
+        // The inbound policies are charged before they are evaluated, because all meshes wait for this plan.
         let cx = Context { mesh: &mesh.context, services: mesh };
-        let policy_bytes = selection.outbound_steps(&service.name, cx) as u64 * STEP_BYTES
-            + first.selection.bytes() as u64 * EXPANSION;
+        let policy_bytes = outbound.bytes + first.selection.bytes() as u64 * EXPANSION;
         if !self.charge(mesh_name, &first.key, policy_bytes) {
             return;
         }
-        let mut settings = selection.cluster(&service.name, cx);
+        let mut settings = outbound.cluster.clone();
         self.limit_first_check(&mut settings, &first.key);
 
         let name = Arc::<str>::from(names::at_egress(&sni));

@@ -104,6 +104,29 @@ impl Sidecar<'_> {
         }
     }
 
+    /// Like [`resolve_logs`](Self::resolve_logs), but a reduced plan skips the logs and reports their policies.
+    pub(super) fn outbound_logs(
+        &mut self,
+        logs: &[AccessLog],
+        service: &str,
+        selection: &Selection,
+    ) -> Vec<AccessLog> {
+        let reduction = self.proxy.reduction.as_ref().filter(|_| !logs.is_empty());
+        let Some(reduction) = reduction.filter(|reduction| reduction.skips_outbound_logs()) else {
+            return self.resolve_logs(logs, service, Direction::Outbound);
+        };
+
+        self.plan.exceeds_quota = true;
+        for policy in selection.policies() {
+            if matches!(policy.name().kind, "MeshAccessLog" | "TrafficLog") {
+                let message = format!("not applied to outbounds, because {}", reduction.reason);
+                self.plan
+                    .report(Problem::skipped(&policy_key(&self.mesh_name, policy.name()), message));
+            }
+        }
+        Vec::new()
+    }
+
     /// Replaces the placeholders in the logs of traffic to `service`, and adds the collectors'
     /// clusters. Logs that this proxy cannot write are reported and skipped.
     pub(super) fn resolve_logs(

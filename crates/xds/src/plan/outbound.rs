@@ -252,7 +252,7 @@ impl Sidecar<'_> {
             self.plan
                 .endpoints
                 .push(subset.endpoints_for(&service, cluster.preference(self.dataplane)));
-            if !service.shares_subset(&destination.tags) {
+            if !service.members.is_empty() && !service.shares_subset(&destination.tags) {
                 self.plan.private_endpoints.push(subset.endpoints.clone());
             }
             self.plan.subsets.push(subset);
@@ -378,17 +378,30 @@ impl Sidecar<'_> {
         self.shared_outbound(destination, &selection, &BTreeSet::new())
     }
 
+    /// Returns the proxy's tags if a destination may read them. Clients with other tags cannot share its routes.
+    fn tags_header_for(
+        &self,
+        destination: &Destination,
+        selection: &Selection,
+    ) -> Option<&Arc<str>> {
+        self.tags_header.as_ref().filter(|_| {
+            self.mesh.may_read_tags(&destination.service)
+                || selection.policies().any(|policy| policy.redirections().next().is_some())
+        })
+    }
+
     fn shared_outbound(
         &self,
         destination: &Destination,
         selection: &Selection,
         excluded: &BTreeSet<Account>,
     ) -> Arc<Outbound> {
+        let tags_header = self.tags_header_for(destination, selection);
         self.world.cache().outbounds.get_or_insert_with(
-            (&self.mesh_name, destination, selection, &self.tags_header),
+            (&self.mesh_name, destination, selection, tags_header),
             |known| {
                 known.plan.destination == *destination
-                    && known.tags_header == self.tags_header
+                    && known.tags_header.as_ref() == tags_header
                     && self.has_inputs(&known.inputs, selection, excluded)
             },
             || self.plan_outbound(destination, selection, excluded),
@@ -428,9 +441,9 @@ impl Sidecar<'_> {
     }
 
     /// Adds the route table or filter of an outbound, and returns the handler that refers to it.
-    fn add_handler(&mut self, Outbound { plan, route, .. }: &Outbound) -> Handler {
+    fn add_handler(&mut self, Outbound { plan, route, inputs, .. }: &Outbound) -> Handler {
         let (service, connection) = (&names::short(&plan.destination.service), plan.connection);
-        let logs = self.resolve_logs(&plan.logs, service, Direction::Outbound);
+        let logs = self.outbound_logs(&plan.logs, service, &inputs.selection);
         let (name, stat_prefix) = (route.name.clone(), service.clone());
         if plan.is_http() {
             self.plan.routes.push(route.clone());
@@ -517,10 +530,14 @@ impl Sidecar<'_> {
         }
 
         let subsets = clusters.iter().map(|(to, _)| to).filter(|to| !to.tags.is_empty());
+        // Subsets with the same keys are disjoint.
+        let partitions =
+            BTreeSet::from_iter(subsets.map(|to| (&to.service, Vec::from_iter(to.tags.keys()))));
         let size = OutboundSize {
-            subset_endpoints: subsets
+            subset_endpoints: partitions
+                .iter()
                 .skip(1)
-                .filter_map(|to| self.mesh.facts(&to.service))
+                .filter_map(|(service, _)| self.mesh.facts(service))
                 .map(|facts| facts.size_class)
                 .sum(),
             routes: plan.routes.iter().map(|route| route.retries.len().max(1)).sum(),
@@ -529,13 +546,12 @@ impl Sidecar<'_> {
         let charged = selection.charged_items(&destination.service, cx);
         costs.add_outbound(site, &charged, &size);
 
+        let tags_header = self.tags_header_for(destination, selection);
         let route = self.world.cache().routes.intern(&RouteTable {
             name: format!("outbound:{}", names::backend(Some(destination))).into(),
             host: names::short(&destination.service),
             routes: std::mem::take(&mut plan.routes),
-            add_to_requests: self
-                .tags_header
-                .as_ref()
+            add_to_requests: tags_header
                 .filter(|_| !external.is_direct())
                 .map(|tags| HeaderUpdate::new(TAGS_HEADER, tags, false)),
             rewrites_host: external.is_direct(),
@@ -565,7 +581,7 @@ impl Sidecar<'_> {
             route,
             clusters,
             costs,
-            tags_header: self.tags_header.clone(),
+            tags_header: tags_header.cloned(),
             inputs: Arc::new(inputs),
         }
     }

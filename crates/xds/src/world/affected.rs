@@ -145,9 +145,9 @@ fn add_resource(key: &Key, before: &World, after: &World, affected: &mut Affecte
         kind if kind.info().policy.is_some() => {
             let policies =
                 [meshes.0, meshes.1].map(|mesh| mesh.and_then(|mesh| mesh.policies.get(key)));
-            let tags = [meshes.0, meshes.1]
-                .map(|mesh| mesh.is_some_and(|it| it.policies.needs_tags_header()));
-            if before.problems_for(key) != after.problems_for(key) || tags[0] != tags[1] {
+            let [old_readers, new_readers] = [meshes.0, meshes.1]
+                .map(|mesh| mesh.into_iter().flat_map(|it| it.tag_readers.keys()));
+            if before.problems_for(key) != after.problems_for(key) || old_readers.ne(new_readers) {
                 affected.meshes.insert(mesh);
             } else if policies[0] != policies[1] {
                 for policy in policies.into_iter().flatten() {

@@ -123,8 +123,9 @@ fn size(world: &World, mesh: &str, tags: &Tags) -> usize {
     let (ports, callers) = details(world, mesh, tags);
     let items = callers.iter().map(String::len).chain(ports.iter().map(|_| 0));
     let details: usize = items.map(|bytes| bytes + TAG_OVERHEAD_BYTES).sum();
+    let min_bytes = tags.len() * AvailableService::MIN_TAG_BYTES;
     let tags = tags.iter().map(|(key, value)| key.len() + value.len() + TAG_OVERHEAD_BYTES);
-    mesh.len() + tags.sum::<usize>() + details + SET_OVERHEAD_BYTES
+    min_bytes.max(mesh.len() + tags.sum::<usize>() + details + SET_OVERHEAD_BYTES)
 }
 
 /// Removes the tag sets that do not fit and returns their number.

@@ -1,10 +1,11 @@
 //! The zone's egresses, and the traffic to other zones that passes through them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 
 use higuma_model::spec::ZoneEgress;
 use higuma_model::{Key, Resource};
-use higuma_policy::Tags;
+use higuma_policy::{Tags, subset_tags};
 
 use super::refresh::Stale;
 use super::service::{Health, Service};
@@ -100,7 +101,7 @@ impl Service {
         let build = || {
             let subsets = match request.detail {
                 Detail::AllSubsets => all_subsets(self, &full),
-                Detail::FirstSubsets(count) => self.subset_tags().take(count).cloned().collect(),
+                Detail::UnevenSubsets { limit } => self.uneven_subsets(&full, limit),
             };
             let routes = subsets_by_sni(self, subsets, &full).into_iter().map(|(sni, sets)| {
                 let (sni, tags) = (Arc::<str>::from(sni), &sets[0]);
@@ -113,7 +114,7 @@ impl Service {
                     .any(|all| all.len() == tags.len() + 1 && super::includes(all, tags));
                 let fallback = match request.detail {
                     Detail::AllSubsets if is_full => Fallback::new(self, tags, Health::Ready),
-                    Detail::FirstSubsets(_) if tags.is_empty() && self.is_tag() => {
+                    Detail::UnevenSubsets { .. } if tags.is_empty() && self.is_tag() => {
                         Some(Fallback::any_subset(self))
                     }
                     _ => None,
@@ -124,8 +125,45 @@ impl Service {
         };
 
         let (_, routes) = cached.get_or_insert_with(build);
-        budget.routes = budget.routes.saturating_sub(routes.len());
+        budget.subsets += routes.len().saturating_sub(1);
         routes.clone()
+    }
+
+    /// Returns the whole service, and up to `limit` subsets that only some of its other zones have. Those that
+    /// routes select come first.
+    fn uneven_subsets(&self, full: &[&Tags], limit: usize) -> BTreeSet<Tags> {
+        let zones_with = |tags: &Tags| {
+            let matching = self
+                .remotes()
+                .filter(|remote| remote.sets.iter().any(|(set, _)| super::includes(set, tags)));
+            BTreeSet::from_iter(matching.map(|remote| &remote.zone)).len()
+        };
+
+        let mut subsets = BTreeSet::from([Tags::new()]);
+        let zones = zones_with(&Tags::new());
+        if zones <= 1 || !self.is_tag() {
+            return subsets;
+        }
+
+        let mut by_tag = BTreeMap::<_, BTreeSet<_>>::new();
+        for remote in self.remotes() {
+            for tag in remote.sets.iter().flat_map(|(tags, _)| tags.iter()) {
+                by_tag.entry(tag).or_default().insert(&remote.zone);
+            }
+        }
+        let single = by_tag.iter().filter(|(_, with_tag)| with_tag.len() < zones);
+        let single = single.map(|(&(key, value), _)| Tags::from([(key.clone(), value.clone())]));
+
+        // Any client can select further subsets, which must not displace those that have instances.
+        let selected = self.subset_tags().filter(|tags| tags.len() > 1);
+        let selected = selected.filter(|tags| tags.iter().all(|tag| by_tag.contains_key(&tag)));
+        let combined = selected.cloned().chain(full.iter().map(|tags| subset_tags(tags)));
+        let combined = combined.take(RouteBudget::COMPARISONS_PER_SERVICE / full.len());
+        let combined = combined.filter(|tags| (1..zones).contains(&zones_with(tags)));
+
+        let first = single.clone().filter(|tags| self.shares_subset(tags));
+        subsets.extend(first.chain(combined).chain(single).take(limit));
+        subsets
     }
 }
 
@@ -140,38 +178,50 @@ pub(super) struct RouteRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Detail {
     AllSubsets,
-    /// The whole service and some that routes select. Others go to any zone with the service, whose
-    /// ingress selects the instances.
-    FirstSubsets(usize),
+    /// Calls to the others go to any zone with the service, whose ingress selects the instances.
+    UnevenSubsets {
+        limit: usize,
+    },
 }
 
-/// What the routes of one mesh may still take at an egress. Other zones decide how many tags there are.
+/// What the routes of one mesh have taken at an egress. Other zones decide how many tags there are.
+#[derive(Default)]
 pub(crate) struct RouteBudget {
-    routes: usize,
+    subsets: usize,
     /// Comparisons of a subset with a tag set.
     comparisons: usize,
 }
 
 impl RouteBudget {
-    pub(crate) const PER_MESH: Self = Self { routes: 8192, comparisons: 8 << 20 };
+    const COMPARISONS_PER_MESH: usize = 8 << 20;
     const COMPARISONS_PER_SERVICE: usize = 256 << 10;
 
-    /// One zone's services must not take the canary routes of another's.
-    const GUARANTEED_SUBSETS: usize = 8;
+    /// A mesh can have the first number of any subsets, and then uneven ones up to the second.
+    const ANY_SUBSETS: usize = 8192;
+    const UNEVEN_SUBSETS: usize = 32_768;
+    /// The uneven subsets of one service until then, and afterwards.
+    const SUBSETS_PER_SERVICE: usize = 4096;
+    const GUARANTEED_SUBSETS: usize = 4;
 
     fn detail(&mut self, service: &Service, full: &[&Tags]) -> Detail {
-        let comparisons = self.comparisons.min(Self::COMPARISONS_PER_SERVICE);
-        let affordable = (comparisons / full.len().max(1)).min(self.routes);
-
-        let selected = service.subset_tags().count();
-        let all = selected + full.iter().map(|tags| tags.len()).sum::<usize>();
-        if all <= affordable {
-            self.comparisons -= all * full.len();
+        let subsets =
+            service.subset_tags().count() + full.iter().map(|tags| tags.len()).sum::<usize>();
+        let comparisons = subsets * full.len();
+        if comparisons <= Self::COMPARISONS_PER_SERVICE
+            && self.comparisons + comparisons <= Self::COMPARISONS_PER_MESH
+            && self.subsets + subsets <= Self::ANY_SUBSETS
+        {
+            self.comparisons += comparisons;
             return Detail::AllSubsets;
         }
 
-        self.comparisons -= selected.min(affordable) * full.len();
-        Detail::FirstSubsets(selected.min(affordable.max(Self::GUARANTEED_SUBSETS)))
+        let limit =
+            if self.is_exhausted() { Self::GUARANTEED_SUBSETS } else { Self::SUBSETS_PER_SERVICE };
+        Detail::UnevenSubsets { limit }
+    }
+
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.subsets >= Self::UNEVEN_SUBSETS
     }
 }
 

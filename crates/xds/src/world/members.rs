@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use higuma_model::spec::Tags;
-use higuma_policy::{ANY_SERVICE, Destination, Policy};
+use higuma_policy::{ANY_SERVICE, Destination, Policy, PolicyRole};
 use imbl::OrdMap;
 
 use super::MeshWorld;
@@ -43,7 +43,10 @@ impl MeshWorld {
     /// Counts the instance tags that a policy refers to, when it is added or removed.
     pub(super) fn count_references(&mut self, policy: &Policy, is_added: bool) {
         for Destination { service, tags } in policy.subsets().iter().cloned() {
-            count(&mut self.route_subsets, (service, tags), is_added);
+            // A namespace must not add a subset to every service. Its clients build their own.
+            if *service != *ANY_SERVICE || policy.role() == PolicyRole::System {
+                count(&mut self.route_subsets, (service, tags), is_added);
+            }
         }
         for (service, backend) in policy.redirections() {
             let key = (Arc::from(service), RouteReach::of(policy));
@@ -56,6 +59,25 @@ impl MeshWorld {
         for tags in policy.omitted_hosts() {
             count(&mut self.omitted_hosts, tags.clone(), is_added);
         }
+        if policy.needs_tags_header() {
+            let namespace = policy.namespace().filter(|_| policy.role() != PolicyRole::System);
+            count(&mut self.tag_readers, namespace.map(str::to_owned), is_added);
+        }
+    }
+
+    /// Returns whether an instance of `service` may have a policy that reads its callers' tags.
+    pub(crate) fn may_read_tags(&self, service: &str) -> bool {
+        if self.tag_readers.contains_key(&None) {
+            return true;
+        }
+
+        let Some(facts) = self.facts(service) else { return false };
+        // A resource without a namespace can select the instances of any.
+        facts.port.is_some() && facts.namespaces.is_empty()
+            || facts
+                .namespaces
+                .iter()
+                .any(|(namespace, _)| self.tag_readers.contains_key(&Some(namespace.clone())))
     }
 
     /// Returns the tag sets that routes select for a service, by name or through `*`.

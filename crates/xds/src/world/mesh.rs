@@ -53,6 +53,8 @@ pub(crate) struct MeshWorld {
     pub(super) omitted_hosts: OrdMap<Tags, usize>,
     /// Reference counts of the other services to which routes send a service's traffic.
     pub(super) route_backends: OrdMap<(Arc<str>, RouteReach), OrdMap<BackendName, usize>>,
+    /// Reference counts of the namespaces whose policies read their callers' tags. `None` is the whole mesh.
+    pub(super) tag_readers: OrdMap<Option<String>, usize>,
     pub(crate) catalog: Catalog,
     pub(super) virtual_outbounds: OrdMap<Key, Arc<VirtualOutbound>>,
     pub(super) externals: OrdMap<Key, Arc<ExternalService>>,

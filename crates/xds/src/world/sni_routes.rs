@@ -17,10 +17,10 @@ use super::subset::{Endpoints, compact_priorities, instances, local_endpoints};
 use crate::names;
 use crate::proxy::Problem;
 
-/// Each route has its own copy of its endpoints. Once a service's routes have this many for each instance,
-/// those of further subsets get only `MIN_ENDPOINTS`.
-const MAX_ROUTES_PER_INSTANCE: usize = 24;
-const MIN_ENDPOINTS: usize = 32;
+/// Each route has its own copy of its endpoints, and any client's policy can add routes that combine tags.
+/// Those share this many endpoints for each instance, but each can have `MIN_ENDPOINTS`.
+const COMBINATIONS_PER_INSTANCE: usize = 24;
+const MIN_ENDPOINTS: usize = 64;
 
 /// An SNI and the endpoints that it selects.
 #[derive(Debug)]
@@ -90,15 +90,18 @@ pub(super) fn sni_routes(service: &Service) -> Arc<[Arc<SniRoute>]> {
     let groups =
         Vec::from_iter(full.iter().filter_map(|tags| by_set.get(&std::ptr::from_ref(*tags))));
 
-    let mut remaining = MAX_ROUTES_PER_INSTANCE * service.members.instances.len();
+    let by_sni = subsets_by_sni(service, all_subsets(service, &full), &full);
+    let is_combination = |sets: &[Tags]| sets[0].len() > 1 && service.shares_subset(&sets[0]);
+    let combinations = by_sni.values().filter(|sets| is_combination(sets)).count();
+    let share = COMBINATIONS_PER_INSTANCE * service.members.instances.len() / combinations.max(1);
+
     let mut routes = Vec::new();
-    for (sni, sets) in subsets_by_sni(service, all_subsets(service, &full), &full) {
-        let limit = if sets[0].is_empty() { usize::MAX } else { remaining.max(MIN_ENDPOINTS) };
+    for (sni, sets) in by_sni {
+        let limit = if is_combination(&sets) { share.max(MIN_ENDPOINTS) } else { usize::MAX };
         let matching =
             groups.iter().filter(|group| sets.iter().any(|tags| includes(&group[0].1.tags, tags)));
         let mut selected = Vec::from_iter(matching.copied().flatten().take(limit));
         selected.sort_by_key(|(id, _)| id);
-        remaining = remaining.saturating_sub(selected.len());
 
         let selected = selected.into_iter().map(|(_, instance)| *instance);
         routes.push(Arc::new(sni_route(service, sni, &sets, selected)));

@@ -314,6 +314,36 @@ fn clients_do_not_repeat_an_outbound_that_exceeds_a_quota() {
 }
 
 #[test]
+fn namespace_makes_only_its_own_clients_send_their_tags() {
+    let abort = json!({"http": [{"abort": {"httpStatus": 500, "percentage": 1}}]});
+    let from = json!({"targetRef": {"kind": "MeshService", "name": "web"}, "default": abort});
+    let fault = policy("MeshFaultInjection", "fault", json!({"from": [from]}));
+
+    let unchanged = configure([]).config;
+    assert_eq!(configure([in_namespace("bank", fault.clone())]).config, unchanged);
+    assert_ne!(configure([in_namespace("evil", fault)]).config, unchanged);
+}
+
+#[test]
+fn client_of_many_services_skips_their_logs_instead_of_freezing() {
+    let mut web = pod(1);
+    web["name"] = "web".into();
+    web["networking"]["outbound"] = (1000..1500)
+        .map(|port| json!({"port": port, "tags": {"kuma.io/service": SERVICE}}))
+        .collect();
+
+    let file =
+        json!({"path": "/dev/stdout", "format": {"type": "Plain", "plain": "x".repeat(7000)}});
+    let to = json!({"targetRef": {"kind": "Mesh"}, "default": {"backends": [{"type": "File", "file": file}]}});
+    let log = policy("MeshAccessLog", "calls", json!({"to": [to]}));
+
+    let limits = Limits { memory: 3 << 20, ..Limits::UNLIMITED };
+    let configured = configure_within(limits, [web.clone(), log]);
+    assert_eq!(skipped(&configured), ["calls"]);
+    assert_eq!(configured.config, configure([web]).config);
+}
+
+#[test]
 fn instances_cannot_be_multiplied_by_ports() {
     let ports = Value::from_iter((1..=116).map(|port| json!({"port": port, "targetPort": 80})));
     let spec = json!({"selector": {"dataplaneTags": {"kuma.io/service": SERVICE}}, "ports": ports});

@@ -197,21 +197,26 @@ fn namespace_tag_without_label_is_ignored() {
 }
 
 #[test]
-fn egress_has_one_route_for_a_service_with_too_many_tags() {
-    let routes = |sets: usize| {
+fn egress_tells_apart_only_the_zones_of_a_service_with_too_many_tags() {
+    let routes = |sets: usize, other: Option<Resource>| {
         let mut ingress = zone_ingress("west").zone("west").advertised("10.9.0.1", 10_001);
         for number in 0..sets {
             ingress = ingress.available("default", &[API[0], ("id", &number.to_string())], 1);
         }
-        let state = snapshot([test_mesh(false), ingress.resource(Owner::zone("west"), 1)]);
+        let state = snapshot(
+            [test_mesh(false), ingress.resource(Owner::zone("west"), 1)].into_iter().chain(other),
+        );
         let world = World::new("east", Loopback::Denied, &state);
 
-        let mut budget = egress::RouteBudget::PER_MESH;
+        let mut budget = egress::RouteBudget::default();
         world.mesh("default").unwrap().service("api").unwrap().egress_routes(None, &mut budget)
     };
-    assert!(routes(100).len() > 100);
+    assert!(routes(100, None).len() > 100);
 
-    let routes = routes(500);
+    let with_north = routes(500, Some(api_ingress("north", 2)));
+    assert!(with_north.iter().any(|route| &*route.sni == "api{kuma.io/zone=west,mesh=default}"));
+
+    let routes = routes(500, None);
     assert_eq!(routes.len(), 1);
     let pattern = &routes[0].fallback.as_ref().unwrap().pattern;
     let pattern = regex::Regex::new(&format!("^{pattern}$")).unwrap();
