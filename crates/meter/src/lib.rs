@@ -1,7 +1,7 @@
 //! Limits on the work and the memory of a computation whose input a tenant chooses (ADR 0114).
 //!
 //! Code that matches or expands resources calls [`charge`] or [`checkpoint`]. If the thread has exceeded a
-//! limit, that call unwinds to whoever set the limit, without invoking the panic hook. Salsa cancels its
+//! limit, that call unwinds to the caller that set it, without invoking the panic hook. Salsa cancels its
 //! queries in the same way. A limited computation must therefore leave shared state valid at each of those
 //! calls, and must not make one while it initializes a `LazyLock`.
 //!

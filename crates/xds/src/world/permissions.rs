@@ -30,7 +30,7 @@ struct AccessKey {
     is_port: bool,
 }
 
-/// Permissions that are evaluated by whoever first needs them, which is usually a proxy's plan.
+/// Permissions that are evaluated on first use, which is usually by a proxy's plan.
 #[derive(Debug)]
 pub(crate) struct LazyAccess {
     /// `None` allows every caller.

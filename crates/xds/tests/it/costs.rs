@@ -307,10 +307,12 @@ fn clients_do_not_repeat_an_outbound_that_exceeds_a_quota() {
     let identity = cases::identity();
     let configure = || higuma_xds::configure(&world, &proxy, identity);
 
-    assert!(Steps(50_000).run(configure).is_none());
-    let first = configure();
+    let mut remaining = Steps(1 << 30);
+    let first = remaining.run(configure).unwrap();
     assert_eq!(skipped(&first), ["route"]);
-    assert_eq!(Steps(50_000).run(configure).unwrap().config, first.config);
+
+    let first_steps = (1 << 30) - remaining.0;
+    assert_eq!(Steps(first_steps / 4).run(configure).unwrap().config, first.config);
 }
 
 #[test]
