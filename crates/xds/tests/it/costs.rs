@@ -299,7 +299,7 @@ fn producers_cannot_be_multiplied_by_each_other() {
 
 #[test]
 fn clients_do_not_repeat_an_outbound_that_exceeds_a_quota() {
-    let route = producer_route((0..400).map(|number| rule("Exact", &format!("/{number:0700}"))));
+    let route = producer_route((0..256).map(|number| rule("Exact", &format!("/{number:01000}"))));
     let manifests = [MESH.to_owned(), pod(0).to_string(), route.to_string()].join("\n---\n");
     let world =
         World::new(cases::ZONE, Loopback::Denied, &cases::snapshot(&cases::resources(&manifests)));
@@ -310,6 +310,7 @@ fn clients_do_not_repeat_an_outbound_that_exceeds_a_quota() {
     let mut remaining = Steps(1 << 30);
     let first = remaining.run(configure).unwrap();
     assert_eq!(skipped(&first), ["route"]);
+    assert!(first.problems[0].message.contains("proxy-memory"), "{:?}", first.problems);
 
     let first_steps = (1 << 30) - remaining.0;
     assert_eq!(Steps(first_steps / 4).run(configure).unwrap().config, first.config);
