@@ -14,6 +14,8 @@ use super::service::{Members, includes};
 /// Every service has a copy of the first subsets of `*`, up to this many tags. It gets further ones only if it
 /// has such instances.
 const MAX_UNMATCHED_TAGS: usize = 16;
+/// The limit for both. Clients build the remaining subsets themselves.
+const MAX_COPIED_TAGS: usize = 64;
 
 impl MeshWorld {
     pub(super) fn is_empty(&self) -> bool {
@@ -43,8 +45,8 @@ impl MeshWorld {
     /// Counts the instance tags that a policy refers to, when it is added or removed.
     pub(super) fn count_references(&mut self, policy: &Policy, is_added: bool) {
         for Destination { service, tags } in policy.subsets().iter().cloned() {
-            // A namespace must not add a subset to every service. Its clients build their own.
-            if *service != *ANY_SERVICE || policy.role() == PolicyRole::System {
+            // Only a TrafficRoute adds a subset to every service. A zone or a namespace must not.
+            if *service != *ANY_SERVICE || policy.is_legacy() {
                 count(&mut self.route_subsets, (service, tags), is_added);
             }
         }
@@ -94,10 +96,11 @@ impl MeshWorld {
         };
 
         let mut subsets = BTreeSet::from_iter(by_name(service.into()).cloned());
-        let mut total_tags = 0;
+        let mut copied_tags = 0;
         for tags in by_name(ANY_SERVICE.into()) {
-            total_tags += tags.len();
-            if total_tags <= MAX_UNMATCHED_TAGS || has_instances(tags) {
+            let total = copied_tags + tags.len();
+            if total <= MAX_UNMATCHED_TAGS || total <= MAX_COPIED_TAGS && has_instances(tags) {
+                copied_tags = total;
                 subsets.insert(tags.clone());
             }
         }

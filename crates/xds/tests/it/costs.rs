@@ -347,6 +347,34 @@ fn client_of_many_services_skips_their_logs_instead_of_freezing() {
 }
 
 #[test]
+fn subsets_of_any_service_cannot_be_multiplied_by_services() {
+    let tags = |bits: usize| {
+        Value::from_iter(
+            (0..8).filter(|bit| bits >> bit & 1 == 1).map(|bit| (format!("t{bit}"), "x")),
+        )
+    };
+    let mut documents = vec![mtls_mesh()];
+    for number in 1..256 {
+        let mut instance = pod(number);
+        instance["networking"]["inbound"][0]["tags"] = tags(255);
+        instance["networking"]["inbound"][0]["tags"]["kuma.io/service"] =
+            format!("s{number}").into();
+
+        let backend = json!({"kind": "MeshServiceSubset", "name": "*", "tags": tags(number)});
+        let to = json!({"targetRef": {"kind": "MeshService", "name": "nobody"}, "rules": [{"default": {"backendRefs": [backend]}}]});
+        documents
+            .extend([instance, policy("MeshTCPRoute", &format!("r{number}"), json!({"to": [to]}))]);
+    }
+    let resources =
+        Vec::from_iter(documents.iter().flat_map(|it| cases::resources(&it.to_string())));
+    let snapshot = cases::snapshot(&resources);
+
+    let limits = Limits { memory: 12 << 20, ..Limits::UNLIMITED };
+    let world = limits.run(|| World::new(cases::ZONE, Loopback::Denied, &snapshot)).unwrap();
+    assert_eq!(world.problems().next(), None);
+}
+
+#[test]
 fn instances_cannot_be_multiplied_by_ports() {
     let ports = Value::from_iter((1..=116).map(|port| json!({"port": port, "targetPort": 80})));
     let spec = json!({"selector": {"dataplaneTags": {"kuma.io/service": SERVICE}}, "ports": ports});
