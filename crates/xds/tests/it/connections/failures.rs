@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -88,7 +88,12 @@ async fn retries_get_when_instance_is_unresponsive() {
     let mut client = Client::connect(&hosts[0], 9001).await;
     let connected = async { while client.get().await.1 != "two" {} };
     tokio::time::timeout(super::TIMEOUT, connected).await.unwrap();
-    kill_process(Pid::from_child(&envoys[2].process), Signal::STOP).unwrap();
+
+    // Envoy's workers keep serving until one of its threads has handled the signal.
+    let pid = Pid::from_child(&envoys[2].process);
+    kill_process(pid, Signal::STOP).unwrap();
+    waitpid(Some(pid), WaitOptions::UNTRACED).unwrap();
+
     // Round robin sends one of them over the open connection. Detection takes 10 s.
     for _ in 0..2 {
         let response = tokio::time::timeout(Duration::from_secs(20), client.get()).await;
