@@ -1,9 +1,8 @@
 //! Evaluation of policies for requests, with the code that configures the proxies.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use higuma_meter::Limits;
 use higuma_model::{Owner, Resource, Snapshot};
 use higuma_xds::ZoneIndex;
 use http::StatusCode;
@@ -15,51 +14,38 @@ use crate::limited::{EvaluationError, run_limited};
 
 /// Maximum number of concurrent evaluations for administrators. Each may scan a whole mesh on a thread of its own.
 pub(crate) const MAX_EVALUATIONS: usize = 2;
-/// The number of zones whose index is kept. Each has its own copy of the parsed policies.
-const MAX_INDEXES: usize = 8;
+/// The number of indexes that are kept. Each has its own copy of the parsed policies.
+const MAX_INDEXES: usize = 32;
 /// Every index includes what all zones share, so one zone can make each of them large. This bounds the
-/// [`ZoneIndex::source_bytes`] of those that are kept, and of those that a request builds outside its limits.
-const MAX_SOURCE_BYTES: u64 = 16 << 20;
-/// What each of the latter may take.
-const INDEX_LIMITS: Limits = Limits { memory: 512 << 20, ..Limits::UNLIMITED };
+/// [`ZoneIndex::source_bytes`] of those that are kept, unless that is only one.
+const MAX_SOURCE_BYTES: u64 = 12 << 20;
 
 pub(crate) const TITLE: &str = "Could not evaluate the policies";
 
-/// The indexes of the zones that were used last, the most recent first. Clones share state.
+/// The indexes that were used last, the most recent first. Clones share state.
 #[derive(Clone, Default)]
 pub(crate) struct Indexes(Arc<Mutex<VecDeque<ZoneIndex>>>);
 
 impl Indexes {
-    /// Returns the indexes of `state` for several zones. Blocks while they are built or updated.
-    pub(crate) fn get_all<'a>(
-        &self,
-        state: &Snapshot,
-        zones: BTreeSet<&'a str>,
-    ) -> BTreeMap<&'a str, ZoneIndex> {
-        let mut indexes = BTreeMap::new();
-        let mut total_bytes = 0;
-        let mut is_exempt = true;
-        for zone in zones {
-            let index = if is_exempt {
-                INDEX_LIMITS.run_separately(|| self.get(state, zone))
-            } else {
-                self.get(state, zone)
-            };
-            total_bytes += index.source_bytes();
-            // The next one is likely to be as large.
-            is_exempt = total_bytes + index.source_bytes() <= MAX_SOURCE_BYTES;
-            indexes.insert(zone, index);
-        }
-        indexes
+    /// Returns a zone's index of a mesh. Blocks while it is built or updated.
+    ///
+    /// That does not count toward the limits of a request, which must therefore hold only one at a time.
+    pub(crate) fn get(&self, state: &Snapshot, zone: &str, mesh: &str) -> ZoneIndex {
+        ZoneIndex::LIMITS.run_separately(|| self.update(state, zone, mesh))
     }
 
-    /// Returns a zone's index of `state`. Blocks while it is built or updated.
-    fn get(&self, state: &Snapshot, zone: &str) -> ZoneIndex {
+    fn update(&self, state: &Snapshot, zone: &str, mesh: &str) -> ZoneIndex {
         let all = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = all().iter().find(|index| index.world().zone() == zone).cloned();
-        let index = known.map_or_else(|| ZoneIndex::new(state, zone), |known| known.advance(state));
+        let is_requested = |index: &ZoneIndex| index.world().zone() == zone && index.mesh() == mesh;
+
+        let known = all().iter().find(|index| is_requested(index)).cloned();
+        let index = match known {
+            Some(known) => known.advance(state),
+            None => ZoneIndex::new(state, zone, mesh),
+        };
+
         let mut all = all();
-        all.retain(|other| other.world().zone() != zone);
+        all.retain(|other| !is_requested(other));
         all.push_front(index.clone());
         all.truncate(MAX_INDEXES);
         while all.len() > 1
@@ -119,12 +105,17 @@ pub(crate) async fn evaluate<T: Send + 'static>(
     })
 }
 
-/// Like [`evaluate`], with the index of one zone.
+/// Like [`evaluate`], with a zone's index of a mesh.
 pub(crate) async fn with_index<T: Send + 'static>(
     api: &Api,
-    (state, zone): (&Arc<Snapshot>, &str),
+    state: &Arc<Snapshot>,
+    zone: &str,
+    mesh: &str,
     task: impl FnOnce(&ZoneIndex) -> T + Send + 'static,
 ) -> Result<T, ApiError> {
-    let (indexes, state, zone) = (api.slots.indexes.clone(), state.clone(), zone.to_owned());
-    evaluate(api, move || task(&INDEX_LIMITS.run_separately(|| indexes.get(&state, &zone)))).await
+    let indexes = api.slots.indexes.clone();
+    let state = state.clone();
+    let zone = zone.to_owned();
+    let mesh = mesh.to_owned();
+    evaluate(api, move || task(&indexes.get(&state, &zone, &mesh))).await
 }

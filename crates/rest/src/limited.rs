@@ -6,7 +6,7 @@ use higuma_meter::{Interrupted, Limits};
 use tokio::task::{JoinError, spawn_blocking};
 use tokio_util::sync::CancellationToken;
 
-/// The first indexes of zones that a request needs do not count toward these.
+/// The indexes that a request needs do not count toward these.
 const LIMITS: Limits = Limits { memory: 256 << 20, cpu_time: Duration::from_secs(20) };
 
 /// Why [`run_limited`] has no result.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use higuma_api::List;
 use higuma_api::insight::{AffectedProxy, MatchedAttachment, MatchedPolicies};
 use higuma_api::plan::ProxyRef;
-use higuma_model::{Key, Kind, Resource, rfc3339};
+use higuma_model::{Kind, Resource, rfc3339};
 use http::StatusCode;
 use serde_json::{Value, json};
 
@@ -23,8 +23,10 @@ pub(crate) async fn rules(Call { api, params, parts, .. }: Call) -> Result<ApiRe
     let (state, _) = read::snapshot(&api, Action::Get, &parts.uri).await?;
     let dataplane = find_by_name(&state, &params.key())?.clone();
     let zone = zone_of(&dataplane).to_owned();
-    let body = with_index(&api, (&state, &zone), move |index| higuma_xds::rules(index, &dataplane))
-        .await?;
+    let body = with_index(&api, &state, &zone, params.key().mesh(), move |index| {
+        higuma_xds::rules(index, &dataplane)
+    })
+    .await?;
     let conflict = |problem| {
         ApiError::new(StatusCode::CONFLICT, TITLE, format!("{problem}")).at(state.version())
     };
@@ -44,9 +46,10 @@ pub(crate) async fn policies(
     let (state, _) = read::snapshot(&api, Action::Get, &parts.uri).await?;
     let dataplane = find_by_name(&state, &params.key())?.clone();
     let key = dataplane.key.clone();
-    let found =
-        with_index(&api, (&state, zone_of(&dataplane)), move |it| it.world().attachments(&key))
-            .await?;
+    let found = with_index(&api, &state, zone_of(&dataplane), dataplane.key.mesh(), move |it| {
+        it.world().attachments(&key)
+    })
+    .await?;
     let items = found.into_iter().map(|(attachment, keys)| {
         let mut matched_policies = BTreeMap::<_, Vec<_>>::new();
         for policy in keys.iter().filter_map(|key| state.get(key)) {
@@ -89,15 +92,17 @@ async fn selected(
     evaluate(&api, move || {
         let zones: BTreeSet<_> =
             state.in_mesh(Kind::Dataplane, policy.mesh()).map(|it| zone_of(it)).collect();
-        let indexes = indexes.get_all(&state, zones);
-        let keys: Vec<Key> =
-            indexes.values().flat_map(|index| index.world().selected_by(&policy)).collect();
+        let mut keys = Vec::new();
+        for zone in zones {
+            keys.extend(indexes.get(&state, zone, policy.mesh()).world().selected_by(&policy));
+        }
+
         let proxies =
             keys.iter().filter_map(|key| state.get(key)).filter(|proxy| query.matches(proxy));
         let List { total, items, next } = read::page(&parts, &query, proxies.collect());
         let items = items.into_iter().map(|proxy| {
             let (key, zone) = (&proxy.key, zone_of(proxy));
-            let all = indexes[zone].world().attachments(key).into_iter();
+            let all = indexes.get(&state, zone, key.mesh()).world().attachments(key).into_iter();
             let affected = AffectedProxy {
                 kind: SIDECAR.to_owned(),
                 dataplane: ProxyRef {

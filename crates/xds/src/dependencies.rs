@@ -1,5 +1,5 @@
 //! Dependency tracking for proxy configurations, and the fast paths for changes that affect only
-//! the endpoints or the routes of some services.
+//! the inbounds, or the endpoints or routes of some services.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use higuma_policy::{ANY_SERVICE, Destination};
 use crate::cache::Shared;
 use crate::config::{ResourceType, ResourceUpdate};
 use crate::envoy;
-use crate::patch::Patched;
+use crate::patch::{self, Patched};
 use crate::plan::{
-    self, BoundOutbound, ClusterPlan, Discarded, HostnamePlan, ProxyPlan, WholeProxy,
+    self, BoundOutbound, ClusterPlan, Discarded, HostnamePlan, InboundLayout, ProxyPlan, WholeProxy,
 };
 use crate::proxy::{Problem, Proxy, ProxyKind};
 use crate::world::{Endpoints, ServiceKey, SniRoute, World, lookup_key};
@@ -33,6 +33,7 @@ pub struct PlanState {
     _discarded: Box<[Arc<Discarded>]>,
     _hostnames: Box<[Shared<HostnamePlan>]>,
     whole: Option<Arc<WholeProxy>>,
+    inbound_layout: Option<InboundLayout>,
     pub(crate) patched: Box<[Patched]>,
     /// See [`ProxyPlan::rejected`].
     pub(crate) rejected: BTreeSet<Arc<str>>,
@@ -53,6 +54,7 @@ impl Dependencies {
             _discarded: plan.discarded.as_slice().into(),
             _hostnames: plan.hostnames.as_slice().into(),
             whole: plan.whole.clone(),
+            inbound_layout: plan.inbound_layout.clone(),
             patched: Box::default(),
             rejected: plan.rejected.clone(),
             exceeds_quota: plan.exceeds_quota,
@@ -146,6 +148,27 @@ impl World {
             *old = new.clone();
         }
         Some(envoy::routes_and_filters(&plan).collect())
+    }
+
+    /// Returns the listeners, routes and filters of a sidecar's inbounds, in time that does not depend on its
+    /// outbounds. Returns none if they no longer fit into the configuration with this `state`.
+    pub fn inbounds(&self, proxy: &Proxy, state: &PlanState) -> Vec<ResourceUpdate> {
+        let Some(mut plan) = plan::plan_inbounds(self, proxy) else { return Vec::new() };
+        let [old, new] = [&state.whole, &plan.whole].map(|whole| Some(&whole.as_ref()?.settings));
+        if old != new || state.inbound_layout != plan.inbound_layout {
+            return Vec::new();
+        }
+
+        let mut config = envoy::config(&plan, &[]);
+        patch::apply(self.quotas(), proxy, &mut plan, &mut config);
+
+        let mut updates = Vec::new();
+        for kind in [ResourceType::Route, ResourceType::Filter, ResourceType::Listener] {
+            for resource in std::mem::take(config.resources_mut(kind)) {
+                updates.push((kind, resource));
+            }
+        }
+        updates
     }
 
     /// Returns whether `services`, and the policies of their meshes, are identical in `other`.

@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_model::spec::Tags;
-use higuma_model::{Key, Kind, Loopback, Owner, Resource, Snapshot, labels};
+use higuma_model::{Key, Kind, Owner, Resource, Snapshot, labels};
 
 use crate::envoy::chains::{self, CloseReason};
-use crate::index::{resolve, visible};
 use crate::plan;
-use crate::{Affected, Problem, Proxy, World, envoy};
+use crate::{Affected, Problem, Proxy, World, ZoneIndex, envoy};
 
 /// Listeners compared per change, which takes about a second.
 const MAX_LISTENERS: usize = 50_000;
@@ -27,52 +26,33 @@ struct Findings {
     disrupted: BTreeMap<(Arc<str>, CloseReason), BTreeSet<String>>,
     /// The policies that are newly skipped or overridden somewhere.
     problems: BTreeSet<Problem>,
+    compared_listeners: usize,
+    unchecked_proxies: usize,
 }
 
 /// Returns warnings about connections that may still be permitted but are closed when the global or
 /// zone state changes from `before` to `after`, one line per mesh and cause. Also warns about policies
 /// that are then skipped or overridden.
 pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
-    let zones = after.of_kind(Kind::Dataplane).filter_map(|proxy| match &proxy.owner {
-        Owner::Zone(zone) => Some(zone),
-        Owner::Global => None,
-    });
-    let (mut findings, mut compared, mut skipped) = (Findings::default(), 0, 0);
     let change = after.since(before);
     let meshes: BTreeSet<_> = change.keys().filter_map(Key::owning_mesh).collect();
     let affects_all = change.keys().any(|key| key.kind() == Kind::ZoneIngress);
-    // The cost must not depend on other meshes.
-    let is_relevant = |resource: &&Arc<Resource>| {
-        affects_all || resource.key.owning_mesh().is_none_or(|mesh| meshes.contains(mesh))
-    };
-    for zone in zones.collect::<BTreeSet<_>>() {
-        let [before, after] =
-            [before, after].map(|state| visible(state, zone, state.iter().filter(is_relevant)));
-        let delta = after.since(&before);
-        if delta.keys().next().is_none() {
-            continue;
-        }
-        let mut old = World::new(zone, Loopback::Allowed, &before);
-        resolve(&mut old, &before);
-        let mut new = old.clone();
-        let affected = new.update(&after, &delta);
-        resolve(&mut new, &after);
-        let changes_outbounds =
-            delta.keys().any(|key| key.kind().info().policy.is_some() || key.kind() == Kind::Mesh);
-        let mut callers = BTreeSet::new();
-        for proxy in
-            after.of_kind(Kind::Dataplane).filter(|proxy| is_affected(&affected, &proxy.key))
+
+    let mut sites = BTreeSet::new();
+    for proxy in after.of_kind(Kind::Dataplane) {
+        if let Owner::Zone(zone) = &proxy.owner
+            && (affects_all || meshes.contains(proxy.key.mesh()))
         {
-            if compared < MAX_LISTENERS {
-                // Proxies without outbounds call by host name. Of equal ones, one stands for all.
-                let by_name = changes_outbounds
-                    && selectable(&new, proxy).is_some_and(|id| callers.insert(id));
-                compared += compare([&old, &new], &proxy.key, by_name, &mut findings);
-            } else {
-                skipped += 1;
-            }
+            sites.insert((proxy.key.mesh(), zone));
         }
     }
+
+    let mut findings = Findings::default();
+    for (mesh, zone) in sites {
+        compare_zone(&ZoneIndex::new(before, zone, mesh), after, &mut findings);
+    }
+
+    let skipped = findings.unchecked_proxies;
     let incomplete = (skipped > 0).then(|| {
         format!(
             "this change affects too many proxies to check them all: whether it closes open \
@@ -86,6 +66,52 @@ pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
             format!("{} {}: {message}", key.kind(), key.name())
         });
     lines.chain(problems).chain(incomplete).collect()
+}
+
+fn compare_zone(old: &ZoneIndex, after: &Snapshot, findings: &mut Findings) {
+    let (new, affected) = old.advance_with_effects(after);
+    let worlds = [old.world(), new.world()];
+    compare_egress(worlds, old.mesh(), findings);
+
+    let delta = new.visible.since(&old.visible);
+    let changes_outbounds =
+        delta.keys().any(|key| key.kind().info().policy.is_some() || key.kind() == Kind::Mesh);
+
+    let mut callers = BTreeSet::new();
+    for proxy in new.visible.of_kind(Kind::Dataplane) {
+        if !is_affected(&affected, &proxy.key) {
+            continue;
+        }
+        if findings.compared_listeners >= MAX_LISTENERS {
+            findings.unchecked_proxies += 1;
+            continue;
+        }
+
+        // Proxies without outbounds call by host name. Of equal ones, one stands for all.
+        let by_name = changes_outbounds
+            && selectable(new.world(), proxy).is_some_and(|id| callers.insert(id));
+        findings.compared_listeners += compare(worlds, &proxy.key, by_name, findings);
+    }
+}
+
+/// Finds the external services whose permissions change, for which an egress replaces a filter chain.
+fn compare_egress(worlds: [&World; 2], mesh: &str, findings: &mut Findings) {
+    let [Some(old), Some(new)] = worlds.map(|world| world.mesh(mesh)) else { return };
+    if !old.uses_egress() {
+        return;
+    }
+
+    for service in old.services() {
+        let Some(facts) = new.facts(&service.name) else { continue };
+        let mut servers = service.facts.externals.iter().zip(&facts.externals);
+        let is_changed = servers.any(|(before, after)| {
+            before.access != after.access && before.access.get(old) != after.access.get(new)
+        });
+        if is_changed {
+            let cause = (mesh.into(), CloseReason::EgressPermissionsChanged);
+            findings.disrupted.entry(cause).or_default().insert(service.display_name());
+        }
+    }
 }
 
 /// The labels and inbound tags that policies can select a proxy by, besides its name.
@@ -153,6 +179,9 @@ fn warning(mesh: &str, cause: CloseReason, services: &BTreeSet<String>) -> Strin
         }
         CloseReason::ExternalServerRemoved => {
             "some callers no longer reach an external server through it"
+        }
+        CloseReason::EgressPermissionsChanged => {
+            "an egress reconnects all callers when their permissions change"
         }
         CloseReason::MtlsToggled => "it turns mTLS on or off",
         CloseReason::ListenerReplaced => {

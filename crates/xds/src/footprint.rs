@@ -157,11 +157,6 @@ impl Footprint {
             return Ok(());
         }
 
-        let percent = match reduction {
-            None => FULL_PERCENT,
-            Some(reduction) if reduction.skips_outbound_logs() => WITHOUT_LOGS_PERCENT,
-            Some(_) => REDUCED_PERCENT,
-        };
         let large = large_resources(config);
         let mut small = small_resources(config);
         if small_blocks(&small).iter().map(|block| block.charged_bytes).sum::<usize>()
@@ -178,7 +173,7 @@ impl Footprint {
         let private_bytes = Box::new(config.private_endpoint_bytes);
         added.extend(private_block(&private_bytes));
         removed.extend(private_block(&self.private_bytes));
-        self.replace(&added, &removed, percent)?;
+        self.replace(&added, &removed, reduction)?;
 
         self.private_bytes = private_bytes;
         self.large = large;
@@ -190,7 +185,11 @@ impl Footprint {
     ///
     /// # Errors
     /// Fails, and changes nothing, if that raises a total above its quota.
-    pub fn charge_updates(&mut self, updates: &[ResourceUpdate]) -> Result<(), FootprintExceeded> {
+    pub fn charge_updates(
+        &mut self,
+        updates: &[ResourceUpdate],
+        reduction: Option<&Reduction>,
+    ) -> Result<(), FootprintExceeded> {
         if updates.iter().all(|(kind, _)| *kind == ResourceType::Endpoints) {
             return Ok(());
         }
@@ -205,7 +204,7 @@ impl Footprint {
             }
         }
 
-        self.replace(&large_blocks(&resources), &large_blocks(&self.large), FULL_PERCENT)?;
+        self.replace(&large_blocks(&resources), &large_blocks(&self.large), reduction)?;
         self.large = resources;
         Ok(())
     }
@@ -214,12 +213,17 @@ impl Footprint {
         &self,
         added: &[Block],
         removed: &[Block],
-        percent: u64,
+        reduction: Option<&Reduction>,
     ) -> Result<(), FootprintExceeded> {
         if added.is_empty() && removed.is_empty() {
             return Ok(());
         }
 
+        let percent = match reduction {
+            None => FULL_PERCENT,
+            Some(reduction) if reduction.skips_outbound_logs() => WITHOUT_LOGS_PERCENT,
+            Some(_) => REDUCED_PERCENT,
+        };
         let mut changed = Vec::new();
         let mut is_guaranteed = false;
         for total in &self.totals {

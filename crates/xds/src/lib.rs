@@ -38,7 +38,7 @@ pub use envoy::{BootstrapRequest, bootstrap, unwritable_log};
 pub use footprint::{Footprint, FootprintExceeded};
 pub use higuma_policy::ANY_SERVICE;
 pub use higuma_policy::services::MeshService;
-pub use impact::{ZoneChange, impact};
+pub use impact::{MeshImpact, ZoneChange};
 pub use index::ZoneIndex;
 pub use patch::PatchStatus;
 pub use plan::{InboundInspection, Inspection, OutboundInspection};

@@ -8,48 +8,60 @@ use higuma_model::spec::DataplaneInsight;
 use higuma_model::{Backing, Key, Kind, Loopback, Owner, Resource, ServiceResource, Snapshot};
 use serde_json::{Value, json};
 
-use crate::index::{resolve, visible};
+use crate::index::{ZoneIndex, resolve, visible};
 use crate::world::{MeshWorld, VipClaim, World};
 
 /// Returns the status of each of `resources`, in Kuma's format. `zone` is the zone whose `state` this
 /// is. At the global control plane it is `None`, and a MeshService is seen as in its own zone, but
 /// without VIPs. The cost is proportional to the size of the resources' meshes.
 pub fn statuses(state: &Snapshot, zone: Option<&str>, resources: &[Arc<Resource>]) -> Vec<Value> {
-    let mut worlds = BTreeMap::new();
-    let status = |resource: &Arc<Resource>| {
-        let (mesh, is_zone) = (resource.key.mesh(), zone.is_some());
-        let zone = zone.map(Arc::from).unwrap_or_else(|| match &resource.owner {
-            Owner::Zone(owner) => owner.clone(),
-            Owner::Global => Arc::from(""),
-        });
-        let key = (zone.clone(), mesh.to_owned());
-        let world = worlds.entry(key).or_insert_with(|| index(state, &zone, mesh));
-        let mesh = world.mesh(mesh)?;
-        let service = mesh.catalog.get(&resource.key)?;
-        let mut status = addresses(world, resource.key.mesh(), service, is_zone);
-        match &service.backing {
-            Backing::Local(_) => {
-                status["dataplaneProxies"] = proxies(state, mesh, service);
-                let tls = if mesh.mtls.takes_tls { "Ready" } else { "NotReady" };
-                status["tls"] = json!({"status": tls});
-            }
-            Backing::Remote { .. } => {}
-            Backing::External(_) => {
-                let mut vips = status.as_object_mut()?.shift_remove("vips")?;
-                status["vip"] = vips.get_mut(0).map_or_else(|| json!({}), Value::take);
-            }
-            Backing::MultiZone(labels) => {
-                let parts = mesh.catalog.parts(labels).map(|part| {
-                    let meta = &part.meta;
-                    json!({"name": meta.display_name(), "namespace": meta.namespace().unwrap_or(""),
-                        "zone": meta.zone.as_deref(), "mesh": resource.key.mesh()})
-                });
-                status["meshServices"] = parts.collect();
+    let mut positions = BTreeMap::<_, Vec<_>>::new();
+    for (position, resource) in resources.iter().enumerate() {
+        let owner: &str = match &resource.owner {
+            Owner::Zone(owner) => owner,
+            Owner::Global => "",
+        };
+        positions.entry((zone.unwrap_or(owner), resource.key.mesh())).or_default().push(position);
+    }
+
+    let mut statuses = vec![json!({}); resources.len()];
+    for ((owner, mesh), positions) in positions {
+        let world = index(state, owner, mesh);
+        for position in positions {
+            if let Some(status) = status(state, &world, &resources[position], zone.is_some()) {
+                statuses[position] = status;
             }
         }
-        Some(status)
-    };
-    resources.iter().map(status).map(|status| status.unwrap_or_else(|| json!({}))).collect()
+        higuma_meter::exempt(|| drop(world));
+    }
+    statuses
+}
+
+fn status(state: &Snapshot, world: &World, resource: &Resource, is_zone: bool) -> Option<Value> {
+    let mesh = world.mesh(resource.key.mesh())?;
+    let service = mesh.catalog.get(&resource.key)?;
+    let mut status = addresses(world, resource.key.mesh(), service, is_zone);
+    match &service.backing {
+        Backing::Local(_) => {
+            status["dataplaneProxies"] = proxies(state, mesh, service);
+            let tls = if mesh.mtls.takes_tls { "Ready" } else { "NotReady" };
+            status["tls"] = json!({"status": tls});
+        }
+        Backing::Remote { .. } => {}
+        Backing::External(_) => {
+            let mut vips = status.as_object_mut()?.shift_remove("vips")?;
+            status["vip"] = vips.get_mut(0).map_or_else(|| json!({}), Value::take);
+        }
+        Backing::MultiZone(labels) => {
+            let parts = mesh.catalog.parts(labels).map(|part| {
+                let meta = &part.meta;
+                json!({"name": meta.display_name(), "namespace": meta.namespace().unwrap_or(""),
+                        "zone": meta.zone.as_deref(), "mesh": resource.key.mesh()})
+            });
+            status["meshServices"] = parts.collect();
+        }
+    }
+    Some(status)
 }
 
 fn index(state: &Snapshot, zone: &str, mesh: &str) -> World {
@@ -64,7 +76,8 @@ fn index(state: &Snapshot, zone: &str, mesh: &str) -> World {
     let shared = [Kind::HostnameGenerator, Kind::Vip].into_iter().flat_map(|k| state.of_kind(k));
     let resources = in_mesh.chain(shared).chain(state.get(&Key::mesh_resource(mesh)));
     let state = visible(state, zone, resources);
-    let mut world = higuma_meter::exempt(|| World::new(zone, Loopback::Allowed, &state));
+    let mut world =
+        ZoneIndex::LIMITS.run_separately(|| World::new(zone, Loopback::Allowed, &state));
     resolve(&mut world, &state);
     world
 }

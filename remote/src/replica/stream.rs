@@ -13,10 +13,12 @@ use std::time::Duration;
 use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
+use futures::future::OptionFuture;
 use higuma_api::progress::Laggard;
 use higuma_kds::inbox::Skipped;
-use higuma_meter::{Interrupted, Limits};
+use higuma_meter::Limits;
 use higuma_model::{Key, Kind, Rejection};
+use higuma_serve::run_blocking;
 use higuma_xds::{Dependencies, Footprint, PlanState, Proxy, Session, Versions, unwritable_log};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
@@ -28,12 +30,12 @@ use crate::replica::connected::{ConnectedProxy, ConnectionGuard, RegisterError};
 use crate::replica::credential::Credential;
 use crate::replica::fanout::{Interest, Mailbox, Work, interest};
 use crate::replica::handshake::{MAX_LOG_PATH_BYTES, admit, describe, parse_node};
-use crate::replica::limits::Requests;
+use crate::replica::limits::{Job, Requests};
 use crate::replica::pods;
 use crate::replica::verified::{VerifiedProxy, VerifyError};
 use crate::view::View;
 use crate::zone::{PARTITIONED, Zone, now, random};
-use quota::Attempt;
+use quota::{QueuedPlan, TooExpensive};
 
 /// Maximum faults kept per proxy. The first few are enough to diagnose it.
 const MAX_FAULTS: usize = 8;
@@ -50,6 +52,9 @@ const CREDENTIAL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What an update of endpoints may take on one of the runtime's workers.
 const INLINE_UPDATE: Limits = Limits { memory: 8 << 20, cpu_time: Duration::from_millis(20) };
+
+/// How long a change of the inbounds waits for the rest of the configuration.
+const MAX_INBOUND_DELAY: Duration = Duration::from_secs(1);
 
 /// Registration state of a stream's proxy.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -72,6 +77,11 @@ pub(crate) struct ProxyStream {
     session: Session,
     plan: PlanState,
     footprint: Footprint,
+    queued: Option<QueuedPlan>,
+    /// Whether a change may have made the queued plan's reduction unnecessary.
+    is_reduction_outdated: bool,
+    /// When to send the inbounds alone, if they may have changed.
+    inbounds_deadline: Option<Instant>,
     /// Whether the latest configuration was withheld, so that `plan` is outdated.
     is_over_quota: bool,
     /// Time of the oldest unacknowledged change.
@@ -156,6 +166,9 @@ impl ProxyStream {
             inbound,
             session: Session::new(),
             plan: PlanState::default(),
+            queued: None,
+            is_reduction_outdated: false,
+            inbounds_deadline: None,
             is_over_quota: false,
             unacked_since: None,
             unconfirmed_ticks: 0,
@@ -187,6 +200,9 @@ impl ProxyStream {
                 self.agent.on_response();
                 return Some(Ok(response));
             }
+
+            let inbounds_timer =
+                OptionFuture::from(self.inbounds_deadline.map(tokio::time::sleep_until));
             tokio::select! {
                 () = self.zone.stop.cancelled() => {
                     return Some(Err(shutting_down()));
@@ -212,12 +228,14 @@ impl ProxyStream {
                         tokio::task::yield_now().await;
                     }
                 }
+                turn = quota::next_turn(&mut self.queued) => self.run_plan(&turn),
+                Some(()) = inbounds_timer => self.send_inbounds().await,
                 query = self.agent.next_query() => return Some(Ok(query)),
                 _ = self.credential_timer.tick() => {
                     if let Err(status) = self.reauthenticate() {
                         return Some(Err(status));
                     }
-                    if let Err(status) = self.renew().await {
+                    if let Err(status) = self.renew() {
                         return Some(Err(status));
                     }
                     if !self.session.is_current() {
@@ -281,14 +299,20 @@ impl ProxyStream {
         }
     }
 
+    fn is_active(&self) -> bool {
+        self.registration == Registration::Registered && self.connection.is_current()
+    }
+
     /// Processes pending changes.
     async fn handle_work(&mut self, work: &Work) {
         self.unacked_since = self.unacked_since.or(work.since);
-        let is_active =
-            self.registration == Registration::Registered && self.connection.is_current();
-        if !is_active || self.is_over_quota {
-            return self.generate().await;
+        if work.plan {
+            self.inbounds_deadline.get_or_insert_with(|| Instant::now() + MAX_INBOUND_DELAY);
         }
+        if work.plan || self.queued.is_some() || self.is_over_quota || !self.is_active() {
+            return self.request_plan();
+        }
+
         let view = self.zone.views.borrow().clone();
         let mut updates = None;
         if !work.evaluates_policies() {
@@ -296,26 +320,24 @@ impl ProxyStream {
                 INLINE_UPDATE.run(|| work.updates(&view.world, &self.proxy, &mut self.plan)).ok();
         }
         if updates.is_none() {
-            let owner = self.plan_owner();
-            let update = |limits: Limits| {
-                limits.run(|| work.updates(&view.world, &self.proxy, &mut self.plan))
-            };
-            updates = self.zone.limits.planners.run_ordinary(&owner, update).await.ok();
+            let turn = self.zone.limits.planners.turn(Job::Update, self.plan_owner()).await;
+            let update = || work.updates(&view.world, &self.proxy, &mut self.plan);
+            updates = run_blocking(|| turn.limits.run(update)).ok();
         }
         drop(view);
 
         match updates.flatten() {
-            Some(updates) if self.footprint.charge_updates(&updates).is_ok() => {
+            Some(updates) if self.footprint.charge_updates(&updates, None).is_ok() => {
                 self.out.extend(self.session.on_update(updates, work.until));
                 self.record_acks();
             }
-            _ => self.generate().await,
+            _ => self.request_plan(),
         }
     }
 
     /// Generates and sends the proxy's configuration. A proxy that is leaving or was deleted keeps its last
     /// configuration until its stream closes.
-    fn try_generate(&mut self, limits: Limits) -> Result<Attempt, Interrupted> {
+    fn generate(&mut self, limits: Limits) -> Result<(), TooExpensive> {
         self.needs_plan = false;
         let view = self.zone.views.borrow().clone();
         // A replacement with the same name connected while this proxy drains.
@@ -328,7 +350,7 @@ impl ProxyStream {
                 self.registration = Registration::Removed;
                 self.zone.acks.remove(self.connection.key(), self.connection.stream());
             }
-            return Ok(Attempt::Finished);
+            return Ok(());
         }
         self.registration = Registration::Registered;
         // A pod's identity changes with its Services and labels.
@@ -337,16 +359,22 @@ impl ProxyStream {
         // The credential may have been revoked during the wait for a turn. The next work closes the stream.
         if self.reauthenticate().is_err() {
             self.mailbox.plan();
-            return Ok(Attempt::Finished);
+            return Ok(());
         }
         self.zone.metrics.planned();
 
-        let (configured, issue_errors) = limits.run(|| self.configure(&view))?;
+        let (configured, issue_errors) =
+            limits.run(|| self.configure(&view)).map_err(TooExpensive::Interrupted)?;
         if let Err(error) =
             self.footprint.charge_config(&configured.config, self.proxy.reduction.as_ref())
         {
-            return Ok(self.reduce(error.to_string(), Some(&configured)));
+            return Err(TooExpensive::OverQuota {
+                reason: error.to_string(),
+                rejected: Box::new(configured),
+            });
         }
+        self.is_over_quota = false;
+        self.inbounds_deadline = None;
 
         self.skipped =
             skipped::describe(&self.zone.role, &view.snapshot, &configured.problems).into();
@@ -360,7 +388,7 @@ impl ProxyStream {
         self.update_interest(&view, configured.dependencies);
         self.out.extend(self.session.on_config(configured.config, view.world.versions()));
         self.record_acks();
-        Ok(Attempt::Finished)
+        Ok(())
     }
 
     /// Subscribes to the configuration's dependencies, and replans if any changed before the
@@ -390,9 +418,8 @@ impl ProxyStream {
             self.needs_plan = true;
             return self.mailbox.plan();
         }
-        if self.session.is_current()
-            && let Some(unacked_since) = self.unacked_since.take()
-        {
+        let is_current = self.session.is_current() && self.queued.is_none();
+        if is_current && let Some(unacked_since) = self.unacked_since.take() {
             self.zone.metrics.acknowledged(unacked_since.elapsed());
         }
         // A superseded stream no longer reports for the proxy.

@@ -132,3 +132,55 @@ async fn unfinished_bodies_are_rejected_before_they_are_buffered() {
         assert_eq!(zone.post_with(Some(&web), "/replicas", &request).await.0, 200);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn denial_reaches_a_proxy_whose_outbounds_do_not_fit() {
+    let zone = Zone::start_with(tempfile::tempdir().unwrap(), Vec::new(), |args| {
+        args.quota.push("mesh.planning=192KiB".parse().unwrap());
+    });
+    let mtls = json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]});
+    let mesh = json!({"type": "Mesh", "name": "default", "mtls": mtls});
+    assert_eq!(zone.put("/meshes/default", &mesh).await.0, 201);
+
+    let deny = async |caller: &str| {
+        let from = json!([
+            {"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}},
+            {"targetRef": {"kind": "MeshService", "name": caller}, "default": {"action": "Deny"}},
+        ]);
+        let permission = json!({"type": "MeshTrafficPermission", "mesh": "default", "name": "callers",
+            "spec": {"from": from}});
+        let (status, body) =
+            zone.put("/meshes/default/meshtrafficpermissions/callers", &permission).await;
+        assert!(status < 300, "{body}");
+    };
+    let mentions = |text: &'static str| {
+        move |all: &higuma_testkit::Resources| {
+            let mut resources = all.values().flat_map(|by_name| by_name.values());
+            resources.any(|bytes| String::from_utf8_lossy(bytes).contains(text))
+        }
+    };
+
+    deny("nobody").await;
+    let mut web = proxy("web", 0);
+    web["networking"]["address"] = "10.0.0.1".into();
+    web["networking"]["transparentProxying"] =
+        json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
+    let mut envoy = zone.connect("a", &web).await.unwrap();
+    wait_for(&mut envoy.resources, "the first rules", TIMEOUT, mentions("nobody")).await.unwrap();
+
+    let mut wide = proxy("evil", 1);
+    let inbound = |port| json!({"port": port, "servicePort": 8080, "tags": {"kuma.io/service": format!("s{port}")}});
+    wide["networking"]["inbound"] = (1000..1128).map(inbound).collect();
+    let _wide = zone.connect("b", &wide).await.unwrap();
+
+    let status = async || zone.rest("/_progress").await.to_string();
+    let is_frozen = |status: &String| status.matches("new configuration is rejected").count() >= 2;
+    poll_until("the rejection of both plans", TIMEOUT, status, is_frozen).await.unwrap();
+
+    deny("intruder").await;
+    wait_for(&mut envoy.resources, "the denial", TIMEOUT, mentions("intruder")).await.unwrap();
+    wait_for(&mut envoy.resources, "a new filter chain", TIMEOUT, mentions("mtls-1"))
+        .await
+        .unwrap();
+    assert!(is_frozen(&status().await));
+}

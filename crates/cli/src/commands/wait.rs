@@ -218,7 +218,15 @@ async fn poll_until_settled(
 
     if target == WaitTarget::Proxies {
         let notices = tokio::time::timeout_at(started + timeout, fetch_notices(client)).await;
-        tracker.add_rejected(&notices.ok().flatten().unwrap_or_default(), &mut statuses);
+        if let Ok(Some(notices)) = notices {
+            tracker.add_rejected(&notices, &mut statuses);
+        } else {
+            for status in &mut statuses {
+                status
+                    .reasons
+                    .push("whether it rejects any proxy is unknown; see `higuma check`".to_owned());
+            }
+        }
     }
     Ok(WaitResult { target, version, statuses, elapsed })
 }

@@ -213,8 +213,10 @@ impl Context<'_> {
             return Ok(reception);
         }
         let arrival = arrival.clone();
-        with_index(self.api, (&self.state, zone), move |index| index.world().receive(&arrival))
-            .await
+        with_index(self.api, &self.state, zone, self.mesh, move |index| {
+            index.world().receive(&arrival)
+        })
+        .await
     }
 
     /// Checks a zone's instances. `source` is the caller, if it is in the same zone.

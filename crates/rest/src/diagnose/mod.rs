@@ -158,7 +158,7 @@ impl Context<'_> {
             Err(_) => {
                 let (key, call) =
                     (proxy.key.clone(), query::Call { binds_outbounds: None, ..call });
-                with_index(self.api, (&self.state, &source.zone), move |it| {
+                with_index(self.api, &self.state, &source.zone, self.mesh, move |it| {
                     it.world().trace(&key, &call)
                 })
                 .await?

@@ -11,7 +11,7 @@ use higuma_model::{
     plan_warnings,
 };
 use higuma_store::Consistency;
-use higuma_xds::ZoneChange;
+use higuma_xds::{MeshImpact, ZoneChange};
 use serde::Deserialize;
 
 use super::{ACTION, Query, TransactionRequest, authorize, request, violation};
@@ -128,19 +128,14 @@ fn compare(
     (written, traffic): (&[Key], &Traffic),
     mut plan: Plan,
 ) -> Plan {
-    let zones = traffic.values().flat_map(BTreeMap::keys).map(String::as_str).collect();
-    let mut by_zone = BTreeMap::new();
-    for (zone, old) in indexes.get_all(before, zones) {
-        let new = old.advance(after);
-        by_zone.insert(zone, [old, new]);
-    }
-
     for (mesh, zones) in traffic {
-        let changes = zones.iter().map(|(zone, traffic)| ZoneChange {
-            worlds: by_zone[zone.as_str()].each_ref().map(|it| it.world()),
-            traffic,
-        });
-        higuma_xds::impact(mesh, &changes.collect::<Vec<_>>(), &mut plan);
+        let mut impact = MeshImpact::new(mesh);
+        for (zone, traffic) in zones {
+            let old = indexes.get(before, zone, mesh);
+            let new = old.advance(after);
+            impact.add_zone(&ZoneChange { worlds: [old.world(), new.world()], traffic }, &mut plan);
+        }
+        impact.finish(&mut plan);
     }
     plan.warnings.extend(plan_warnings(before, after, written));
     plan

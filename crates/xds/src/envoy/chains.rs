@@ -240,6 +240,7 @@ pub(crate) fn revokes_access(earlier: &str, later: &str) -> bool {
 pub(crate) enum CloseReason {
     AccessRevoked,
     ExternalServerRemoved,
+    EgressPermissionsChanged,
     MtlsToggled,
     ListenerReplaced,
 }

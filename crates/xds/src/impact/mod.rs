@@ -8,7 +8,7 @@ mod settings;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use higuma_api::plan::{Plan, ProxyRef};
+use higuma_api::plan::{CallChange, Plan, ProxyRef};
 use higuma_api::query::ZoneTraffic;
 use higuma_model::spec::{Dataplane, Tags};
 use higuma_model::{Key, labels};
@@ -17,7 +17,8 @@ use higuma_policy::Policy;
 use crate::Proxy;
 use crate::plan::{self, ProxyPlan};
 use crate::world::{MeshWorld, World};
-use settings::Settings;
+use calls::Calls;
+use settings::{Settings, Transitions};
 
 /// The maximum length of each list in a [`Plan`].
 const MAX_LISTED: usize = 500;
@@ -39,23 +40,40 @@ impl ZoneChange<'_> {
     }
 }
 
-/// Adds the effect on one mesh to `plan`.
-pub fn impact(mesh: &str, zones: &[ZoneChange<'_>], plan: &mut Plan) {
-    let (mut settings, mut compared, mut skipped) = (Settings::default(), 0, 0);
-    let classes = zones.iter().map(|zone| Some(classes(zone, zone.meshes(mesh)?)));
-    let classes: Vec<_> = classes.map(Option::unwrap_or_default).collect();
-    calls::compare(mesh, zones, &classes, plan);
-    for (zone, classes) in zones.iter().zip(&classes) {
+/// The effect on one mesh. Zones are added one at a time, because each index can be large.
+#[derive(Default)]
+pub struct MeshImpact<'a> {
+    mesh: &'a str,
+    settings: Settings,
+    calls: Calls,
+    outages: Vec<CallChange>,
+    compared_listeners: usize,
+    unchecked_proxies: usize,
+}
+
+impl<'a> MeshImpact<'a> {
+    pub fn new(mesh: &'a str) -> Self {
+        Self { mesh, ..Self::default() }
+    }
+
+    /// Compares the proxies of a zone, and lists those that change in `plan`.
+    pub fn add_zone(&mut self, zone: &ZoneChange<'_>, plan: &mut Plan) {
+        let mesh = self.mesh;
         let Some(meshes) = zone.meshes(mesh) else {
             let is_deleted = zone.worlds[1].mesh(mesh).is_none() && !zone.traffic.edges.is_empty();
             plan.unchecked
                 .extend(is_deleted.then(|| format!("the calls of mesh {mesh}, which is deleted")));
-            continue;
+            return;
         };
+
+        let classes = classes(zone, meshes);
+        self.calls.add_zone(zone, meshes, &classes);
+
+        let mut transitions = Transitions::default();
         let mut changed = Vec::new();
-        for keys in classes {
-            if compared > MAX_LISTENERS {
-                skipped += keys.len();
+        for keys in &classes {
+            if self.compared_listeners > MAX_LISTENERS {
+                self.unchecked_proxies += keys.len();
                 continue;
             }
             let proxy = Proxy {
@@ -67,11 +85,11 @@ pub fn impact(mesh: &str, zones: &[ZoneChange<'_>], plan: &mut Plan) {
             let plans = zone.worlds.map(|world| plan::plan_without_vips(world, &proxy));
             let permissions = plans.iter().flat_map(|plan| &plan.listeners).flat_map(|it| &it.mtls);
             let matchers: usize = permissions.map(|mtls| mtls.access.matchers()).sum();
-            compared += plans[1].listeners.len() + matchers / MATCHERS_PER_LISTENER;
+            self.compared_listeners += plans[1].listeners.len() + matchers / MATCHERS_PER_LISTENER;
             if is_same(&plans[0], &plans[1]) {
                 continue;
             }
-            settings.compare((&proxy, keys.len()), meshes, &plans);
+            transitions.add(&proxy, keys.len(), meshes, &plans);
             changed.push(keys[0]);
             plan.total_proxies += keys.len();
             let listed = keys.iter().take(MAX_LISTED.saturating_sub(plan.proxies.len()));
@@ -81,14 +99,25 @@ pub fn impact(mesh: &str, zones: &[ZoneChange<'_>], plan: &mut Plan) {
                 name: meshes[1].name_of(key).to_owned(),
             }));
         }
-        outages::find(mesh, (zone, meshes[0]), &changed, plan);
+
+        self.settings.add_zone(mesh, meshes, transitions);
+        self.outages.extend(outages::find(mesh, zone, meshes[0], &changed, plan));
     }
-    if skipped > 0 {
-        plan.unchecked
-            .push(format!("mesh {mesh} is too large: {skipped} proxies were not compared"));
+
+    /// Adds the changed calls and settings of all zones to `plan`.
+    pub fn finish(self, plan: &mut Plan) {
+        let Self { mesh, unchecked_proxies, .. } = self;
+        self.calls.finish(mesh, plan);
+        outages::add(self.outages, plan);
+
+        if unchecked_proxies > 0 {
+            plan.unchecked.push(format!(
+                "mesh {mesh} is too large: {unchecked_proxies} proxies were not compared"
+            ));
+        }
+        plan.proxies.sort();
+        self.settings.finish(mesh, plan);
     }
-    plan.proxies.sort();
-    settings.finish(mesh, plan);
 }
 
 fn is_same(old: &ProxyPlan, new: &ProxyPlan) -> bool {

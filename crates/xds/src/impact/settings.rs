@@ -26,18 +26,17 @@ enum Part {
     Outbound(Destination),
 }
 
-/// The number of proxies that go from one selection to another, in the zone of these meshes.
+/// The number of a zone's proxies that go from one selection to another.
 #[derive(Default)]
-pub(super) struct Settings<'a>(HashMap<Transition, (usize, [&'a MeshWorld; 2])>);
+pub(super) struct Transitions(HashMap<(Part, [Selection; 2]), usize>);
 
-type Transition = (Part, [Selection; 2]);
-
-impl<'a> Settings<'a> {
+impl Transitions {
     /// Records the changed selections of `count` proxies like `proxy`.
-    pub(super) fn compare(
+    pub(super) fn add(
         &mut self,
-        (proxy, count): (&Proxy, usize),
-        meshes: [&'a MeshWorld; 2],
+        proxy: &Proxy,
+        count: usize,
+        meshes: [&MeshWorld; 2],
         plans: &[ProxyPlan; 2],
     ) {
         let Some(dataplane) = meshes[1].dataplanes.get(&proxy.key) else { return };
@@ -54,17 +53,39 @@ impl<'a> Settings<'a> {
             parts.push((Part::Outbound(to.clone()), selections));
         }
         for part in parts.into_iter().filter(|(_, [old, new])| old != new) {
-            self.0.entry(part).or_insert((0, meshes)).0 += count;
+            *self.0.entry(part).or_default() += count;
         }
     }
+}
 
-    pub(super) fn finish(self, mesh: &str, plan: &mut Plan) {
-        let mut changes = BTreeMap::new();
-        let mut remaining_bytes = MAX_COMPARED_BYTES;
-        for ((part, selections), (proxies, meshes)) in self.0 {
-            if remaining_bytes == 0 {
-                plan.unchecked
-                    .push(format!("mesh {mesh} has too many settings to compare them all"));
+/// What identifies and orders a [`SettingChange`].
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ChangeKey {
+    traffic: String,
+    place: (String, String),
+    before: String,
+    after: String,
+    policy: PolicyRef,
+}
+
+/// The changed settings of a mesh.
+#[derive(Default)]
+pub(super) struct Settings {
+    changes: BTreeMap<ChangeKey, SettingChange>,
+    compared_bytes: usize,
+    is_incomplete: bool,
+}
+
+impl Settings {
+    pub(super) fn add_zone(
+        &mut self,
+        mesh: &str,
+        meshes: [&MeshWorld; 2],
+        transitions: Transitions,
+    ) {
+        for ((part, selections), proxies) in transitions.0 {
+            if self.compared_bytes >= MAX_COMPARED_BYTES {
+                self.is_incomplete = true;
                 break;
             }
 
@@ -87,21 +108,27 @@ impl<'a> Settings<'a> {
                     policy: policy.clone(),
                     proxies: 0,
                 };
-                let key = (
-                    describe(&part),
-                    place.clone(),
-                    before.to_string(),
-                    after.to_string(),
-                    policy.clone(),
-                );
-                let bytes = CHANGE_BYTES + key.2.len() + key.3.len();
-                remaining_bytes = remaining_bytes.saturating_sub(bytes);
-                changes.entry(key).or_insert_with(change).proxies += proxies;
+                let key = ChangeKey {
+                    traffic: describe(&part),
+                    place: place.clone(),
+                    before: before.to_string(),
+                    after: after.to_string(),
+                    policy: policy.clone(),
+                };
+                self.compared_bytes += CHANGE_BYTES + key.before.len() + key.after.len();
+                self.changes.entry(key).or_insert_with(change).proxies += proxies;
             }
         }
-        plan.total_settings += changes.len();
-        plan.settings
-            .extend(changes.into_values().take(MAX_LISTED.saturating_sub(plan.settings.len())));
+    }
+
+    pub(super) fn finish(self, mesh: &str, plan: &mut Plan) {
+        if self.is_incomplete {
+            plan.unchecked.push(format!("mesh {mesh} has too many settings to compare them all"));
+        }
+
+        plan.total_settings += self.changes.len();
+        let room = MAX_LISTED.saturating_sub(plan.settings.len());
+        plan.settings.extend(self.changes.into_values().take(room));
     }
 }
 

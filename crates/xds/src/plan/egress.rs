@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use higuma_meter::Steps;
 use higuma_model::spec::Tags;
-use higuma_model::{Key, Metric, QuotaScope, quota_remedy};
+use higuma_model::{Key, Kind, Metric, QuotaScope, quota_remedy};
 use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
 use higuma_policy::plan::{Access, ClusterSettings, HealthCheck, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::services::{Origination, Pem};
 use higuma_policy::{
-    Context, Labels, PolicyRole, Report, Selection, Selector, Severity, subset_tags,
+    Context, Labels, Policy, PolicyRole, Report, Selection, Selector, Severity, subset_tags,
 };
 
 use super::costs::CLUSTER_BYTES;
 use super::inbound::{route_to, routes};
 use super::{
     Authorization, ClusterPlan, Direction, Discovery, EgressChain, FilterKind, FilterPlan, Handler,
-    HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan, RouteTable, WholeProxy,
+    HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan, RouteTable, WholeProxy, policy_key,
 };
 use crate::cache::Shared;
 use crate::proxy::{Problem, Proxy};
@@ -53,10 +53,61 @@ const SELECTION_STEPS: Steps = Steps(16 << 20);
 /// Matching an item of 64 bytes with a service takes about 16 steps.
 const BYTES_PER_STEP: usize = 4;
 
+/// The outbound policies that configure an egress.
+const CLUSTER_POLICIES: [Kind; 7] = [
+    Kind::MeshLoadBalancingStrategy,
+    Kind::MeshHealthCheck,
+    Kind::MeshCircuitBreaker,
+    Kind::MeshTimeout,
+    Kind::HealthCheck,
+    Kind::CircuitBreaker,
+    Kind::Timeout,
+];
+
 /// The remaining work for selecting the outbound policies of one mesh. Producers cannot use up all of it.
 struct SelectionSteps {
     with_producers: Steps,
     without_producers: Steps,
+}
+
+impl SelectionSteps {
+    /// Selects the outbound policies of a service, as far as the steps allow.
+    fn select(
+        &mut self,
+        mesh: &MeshWorld,
+        service: &Service,
+        policies: &Selector<'_>,
+    ) -> Selection {
+        // This also charges for evaluating the result.
+        let is_external = !service.facts.externals.is_empty();
+        let charged = |selection: Selection| {
+            let selection = selection.without(|policy| {
+                !is_external && policy.name().kind != MESH_LOAD_BALANCING_STRATEGY.name
+            });
+            let producers =
+                selection.policies().filter(|policy| policy.role() == PolicyRole::Producer);
+            higuma_meter::charge(producers.count().pow(2) + selection.bytes() / BYTES_PER_STEP);
+            selection
+        };
+        if let Some(selection) =
+            self.with_producers.run(|| charged(policies.outbound(&service.name, mesh)))
+        {
+            return selection;
+        }
+
+        let select = || charged(policies.outbound_except(&service.name, mesh, |_| true));
+        self.without_producers.run(select).unwrap_or_default()
+    }
+
+    /// Returns whether `policy` was omitted from any selection that it might belong to.
+    fn may_have_skipped(&self, policy: &Policy) -> bool {
+        let steps = match policy.role() {
+            PolicyRole::Producer => &self.with_producers,
+            PolicyRole::System => &self.without_producers,
+            _ => return false,
+        };
+        *steps == Steps(0) && CLUSTER_POLICIES.iter().any(|kind| kind.name() == policy.name().kind)
+    }
 }
 
 /// What the outbound policies say about an external service.
@@ -113,7 +164,7 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
         let mut steps =
             SelectionSteps { with_producers: SELECTION_STEPS, without_producers: SELECTION_STEPS };
         for service in mesh.services().filter(|service| service.leaves_zone()) {
-            let selection = egress.select(mesh, service, &policies, &mut steps);
+            let selection = steps.select(mesh, service, &policies);
             egress.add_remote(mesh, service, &selection, &mut budget);
             if service.facts.externals.is_empty() {
                 continue;
@@ -134,6 +185,7 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
             }
         }
 
+        egress.report_skipped(name, mesh, &steps);
         if budget.is_exhausted() {
             let message = "other zones have too many subsets, so the egress may send a call to a zone that \
                 lacks its subset: use fewer tags";
@@ -148,39 +200,12 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
 }
 
 impl Egress<'_> {
-    /// Selects the outbound policies of a service, as far as the `steps` of its mesh allow.
-    fn select(
-        &mut self,
-        mesh: &MeshWorld,
-        service: &Service,
-        policies: &Selector<'_>,
-        steps: &mut SelectionSteps,
-    ) -> Selection {
-        // This also charges for evaluating the result.
-        let is_external = !service.facts.externals.is_empty();
-        let charged = |selection: Selection| {
-            let selection = selection.without(|policy| {
-                !is_external && policy.name().kind != MESH_LOAD_BALANCING_STRATEGY.name
-            });
-            let producers =
-                selection.policies().filter(|policy| policy.role() == PolicyRole::Producer);
-            higuma_meter::charge(producers.count().pow(2) + selection.bytes() / BYTES_PER_STEP);
-            selection
-        };
-        if let Some(selection) =
-            steps.with_producers.run(|| charged(policies.outbound(&service.name, mesh)))
-        {
-            return selection;
+    fn report_skipped(&mut self, name: &str, mesh: &MeshWorld, steps: &SelectionSteps) {
+        let message =
+            "may not apply at the egress, because its mesh has too many outbound policies";
+        for policy in mesh.policies.values().filter(|policy| steps.may_have_skipped(policy)) {
+            self.plan.report(Problem::skipped(&policy_key(name, policy.name()), message));
         }
-
-        let select = || charged(policies.outbound_except(&service.name, mesh, |_| true));
-        let selection = steps.without_producers.run(select);
-        let skipped = if selection.is_some() { "producer" } else { "outbound" };
-        let message = format!(
-            "the egress skips its {skipped} policies for some services, because there are too many"
-        );
-        self.plan.report(Problem::skipped(&Key::mesh_resource(&service.settings.mesh), message));
-        selection.unwrap_or_default()
     }
 
     fn add_remote(

@@ -86,16 +86,21 @@ impl Sidecar<'_> {
         }
     }
 
-    /// Reports the TrafficLog of an outbound if the host refuses its backend, which is a part of the Mesh.
-    pub(super) fn report_refused_traffic_log(&mut self, logs: &[AccessLog], selection: &Selection) {
-        if self.proxy.host.allows(Capability::Files)
-            || !logs.iter().any(|log| log.sink.accesses_host())
-        {
-            return;
-        }
+    /// Reports the TrafficLog of an outbound if the proxy cannot use its backend, which is a part of the Mesh.
+    pub(super) fn report_skipped_traffic_log(&mut self, logs: &[AccessLog], selection: &Selection) {
+        let obstacle = |log: &AccessLog| match &log.sink {
+            sink if !self.proxy.host.allows(Capability::Files) && sink.accesses_host() => {
+                let message = "its backend uses a file or the environment, which the host refuses: its \
+                    operator can add files to the proxy's --capabilities";
+                Some(message.to_owned())
+            }
+            LogSink::File(path, _) if self.proxy.unwritable_logs.contains(path) => {
+                Some(unwritable(path))
+            }
+            _ => None,
+        };
+        let Some(message) = &logs.iter().find_map(obstacle) else { return };
 
-        let message = "its backend uses a file or the environment, which the host refuses: its \
-            operator can add files to the proxy's --capabilities";
         for policy in
             selection.policies().filter(|policy| policy.name().kind == Kind::TrafficLog.name())
         {

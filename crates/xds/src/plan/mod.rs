@@ -26,7 +26,7 @@ mod whole;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use higuma_model::spec::Dataplane;
+use higuma_model::spec::{Dataplane, MtlsProgress};
 use higuma_model::{Capability, Key, Kind};
 use higuma_policy::plan::Tracing;
 use higuma_policy::{Context, Note, PolicyName, Selector, Severity, Tags};
@@ -88,6 +88,7 @@ pub(crate) struct ProxyPlan {
     pub(crate) lookups: Vec<Arc<str>>,
     /// The settings of a whole sidecar.
     pub(crate) whole: Option<Arc<WholeProxy>>,
+    pub(crate) inbound_layout: Option<InboundLayout>,
     /// For patches, the tags of each inbound and outbound listener.
     pub(crate) listener_tags: Vec<(Address, Tags)>,
     /// The resources that have a problem with this impact.
@@ -98,6 +99,14 @@ pub(crate) struct ProxyPlan {
     pub(crate) exceeds_quota: bool,
     /// The clusters of the external services that are omitted because Envoy has rejected them.
     pub(crate) rejected: BTreeSet<Arc<str>>,
+}
+
+/// What decides which resources a sidecar's inbounds have, besides its [`WholeProxy`].
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct InboundLayout {
+    dataplane: Arc<Dataplane>,
+    mtls: Arc<MtlsProgress>,
+    uses_ecds: bool,
 }
 
 /// The plans that a zone's proxies share.
@@ -189,6 +198,17 @@ pub(crate) fn replan<'a>(
         sidecar.add_listener(bound.listener.address, outbound);
     }
     Some(sidecar.plan)
+}
+
+/// Plans only a sidecar's inbounds. Returns `None` if it no longer exists.
+pub(crate) fn plan_inbounds(world: &World, proxy: &Proxy) -> Option<ProxyPlan> {
+    let (mesh, dataplane) = find(world, proxy).ok()?;
+    let target = mesh.proxy(world.zone(), &proxy.key, dataplane);
+    let policies = mesh.policies.inbound_selector(&target);
+
+    let mut sidecar = Sidecar::new(world, proxy, (mesh, dataplane), (&target, policies));
+    let applications = sidecar.add_inbounds();
+    Some(sidecar.finish(!applications.is_empty()))
 }
 
 /// Context for planning a sidecar's inbounds and outbounds.
@@ -337,6 +357,12 @@ impl<'a> Sidecar<'a> {
 
     fn finish(mut self, has_inbounds: bool) -> ProxyPlan {
         self.plan.skip_unwritable_health_logs(self.world, self.proxy);
+        self.plan.inbound_layout = Some(InboundLayout {
+            dataplane: self.mesh.dataplanes[&self.proxy.key].clone(),
+            mtls: self.mesh.mtls.clone(),
+            uses_ecds: self.uses_ecds(),
+        });
+
         let (mtls, plan) = (&self.mesh.mtls, &mut self.plan);
         let needs_identity = mtls.sends_tls && has_inbounds
             || plan.clusters.iter().any(|cluster| cluster.tls.is_some())

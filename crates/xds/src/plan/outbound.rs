@@ -238,7 +238,7 @@ impl Sidecar<'_> {
 
     pub(super) fn add_outbound(&mut self, address: Address, destination: &Destination) {
         let outbound = self.outbound_within_quotas(destination);
-        self.report_refused_traffic_log(&outbound.plan.logs, &outbound.inputs.selection);
+        self.report_skipped_traffic_log(&outbound.plan.logs, &outbound.inputs.selection);
         self.plan.add_notes(&self.mesh_name, &outbound.notes);
         outbound.inputs.external.problems.iter().for_each(|it| self.plan.report(it.clone()));
         self.plan.clusters.extend(outbound.clusters.iter().map(|(_, cluster)| cluster.clone()));

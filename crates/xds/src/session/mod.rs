@@ -25,6 +25,7 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 };
 
 use crate::config::{Config, Encoded, NamedResource, ResourceType, ResourceUpdate, Resources};
+use crate::envoy::chains;
 use crate::world::Versions;
 use in_flight::{AckStatus, InFlight};
 use subscription::Subscription;
@@ -124,7 +125,7 @@ impl Session {
         self.next_responses()
     }
 
-    /// Replaces endpoints, routes or filters, like [`on_config`](Self::on_config). Ignores resources
+    /// Replaces some resources, like [`on_config`](Self::on_config). Ignores resources
     /// that are not in the configuration.
     pub fn on_update(
         &mut self,
@@ -133,9 +134,12 @@ impl Session {
     ) -> Vec<DeltaDiscoveryResponse> {
         let Some(target) = self.target else { return Vec::new() };
         for (kind, (name, encoded)) in changed {
-            if self.subscription(kind).table().is_desired(&name) {
-                self.subscription_mut(kind).set(name, encoded);
-            }
+            let Some(previous) = self.subscription(kind).table().get(&name) else { continue };
+            let encoded = match kind {
+                ResourceType::Listener => chains::successor(&encoded, previous.version()),
+                _ => encoded,
+            };
+            self.subscription_mut(kind).set(name, encoded);
         }
         self.target = Some(target.max(versions));
         self.next_responses()

@@ -101,7 +101,7 @@ impl Service {
         let build = || {
             let subsets = match request.detail {
                 Detail::AllSubsets => all_subsets(self, &full),
-                Detail::UnevenSubsets { limit } => self.uneven_subsets(&full, limit),
+                Detail::ZoneSpecific { limit } => self.zone_specific_subsets(&full, limit),
             };
             let routes = subsets_by_sni(self, subsets, &full).into_iter().map(|(sni, sets)| {
                 let (sni, tags) = (Arc::<str>::from(sni), &sets[0]);
@@ -114,7 +114,7 @@ impl Service {
                     .any(|all| all.len() == tags.len() + 1 && super::includes(all, tags));
                 let fallback = match request.detail {
                     Detail::AllSubsets if is_full => Fallback::new(self, tags, Health::Ready),
-                    Detail::UnevenSubsets { .. } if tags.is_empty() && self.is_tag() => {
+                    Detail::ZoneSpecific { .. } if tags.is_empty() && self.is_tag() => {
                         Some(Fallback::any_subset(self))
                     }
                     _ => None,
@@ -131,7 +131,7 @@ impl Service {
 
     /// Returns the whole service, and up to `limit` subsets that only some of its other zones have. Those that
     /// routes select come first.
-    fn uneven_subsets(&self, full: &[&Tags], limit: usize) -> BTreeSet<Tags> {
+    fn zone_specific_subsets(&self, full: &[&Tags], limit: usize) -> BTreeSet<Tags> {
         let zones_with = |tags: &Tags| {
             let matching = self
                 .remotes()
@@ -179,7 +179,7 @@ pub(super) struct RouteRequest {
 enum Detail {
     AllSubsets,
     /// Calls to the others go to any zone with the service, whose ingress selects the instances.
-    UnevenSubsets {
+    ZoneSpecific {
         limit: usize,
     },
 }
@@ -196,10 +196,10 @@ impl RouteBudget {
     const COMPARISONS_PER_MESH: usize = 8 << 20;
     const COMPARISONS_PER_SERVICE: usize = 256 << 10;
 
-    /// A mesh can have the first number of any subsets, and then uneven ones up to the second.
+    /// A mesh can have the first number of any subsets, and then zone-specific ones up to the second.
     const ANY_SUBSETS: usize = 8192;
-    const UNEVEN_SUBSETS: usize = 32_768;
-    /// The uneven subsets of one service until then, and afterwards.
+    const ZONE_SPECIFIC_SUBSETS: usize = 32_768;
+    /// The zone-specific subsets of one service until then, and afterwards.
     const SUBSETS_PER_SERVICE: usize = 4096;
     const GUARANTEED_SUBSETS: usize = 4;
 
@@ -217,11 +217,11 @@ impl RouteBudget {
 
         let limit =
             if self.is_exhausted() { Self::GUARANTEED_SUBSETS } else { Self::SUBSETS_PER_SERVICE };
-        Detail::UnevenSubsets { limit }
+        Detail::ZoneSpecific { limit }
     }
 
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.subsets >= Self::UNEVEN_SUBSETS
+        self.subsets >= Self::ZONE_SPECIFIC_SUBSETS
     }
 }
 

@@ -238,6 +238,7 @@ impl World {
         stale: &mut Stale,
         affected: &mut Affected,
     ) {
+        higuma_meter::checkpoint();
         let (name, service) = key;
         let Some(mesh) = self.meshes.get(name) else { return };
         let before = mesh.services.get(service).cloned();

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use higuma_meter::{Limits, Steps};
 use higuma_model::{Account, Delta, Key, Kind, Loopback, Owner, QuotaScope, Quotas};
-use higuma_xds::{Footprint, Impact, Proxy, ProxyConfig, Reduction, ResourceType, World};
+use higuma_xds::{
+    Footprint, Impact, Proxy, ProxyConfig, Reduction, ResourceType, World, ZoneIndex,
+};
 use serde_json::{Value, json};
 
 use crate::cases;
@@ -549,4 +551,27 @@ fn each_tag_of_a_permission_counts() {
     };
     assert_eq!(skipped(&configure([permission(2)])), [""; 0]);
     assert_eq!(skipped(&configure([permission(60)])), ["mixed"]);
+}
+
+#[test]
+fn index_of_a_mesh_omits_what_a_zone_offers_in_others() {
+    let offer = |number| json!({"mesh": "evil", "instances": 1, "tags": {"kuma.io/service": format!("s{number}")}});
+    let ingress = json!({
+        "type": "ZoneIngress",
+        "name": "north-1",
+        "zone": "north",
+        "networking": {"address": "10.2.0.1", "port": 1, "advertisedAddress": "10.2.0.1", "advertisedPort": 1},
+        "availableServices": Value::from_iter((0..2000).map(offer)),
+    });
+    let before = cases::state(1, cases::ZONE, &[MESH]);
+    let after = cases::state(2, cases::ZONE, &[MESH, &ingress.to_string()]);
+
+    let limits = Limits { memory: 1 << 20, ..Limits::UNLIMITED };
+    for (mesh, fits) in [("default", true), ("evil", false)] {
+        let new = limits.run(|| ZoneIndex::new(&after, cases::ZONE, mesh));
+        assert_eq!(new.is_ok(), fits, "{mesh}");
+
+        let advanced = limits.run(|| ZoneIndex::new(&before, cases::ZONE, mesh).advance(&after));
+        assert_eq!(advanced.is_ok(), fits, "{mesh}");
+    }
 }

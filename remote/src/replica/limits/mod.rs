@@ -20,7 +20,7 @@ use higuma_serve::axum::middleware::Next;
 use higuma_serve::axum::response::Response;
 
 use crate::zone::Zone;
-pub(crate) use planning::PlanOwner;
+pub(crate) use planning::{Job, PlanOwner, Turn};
 
 pub(crate) use caller::{Caller, SignedCredential};
 pub(crate) use requests::Requests;

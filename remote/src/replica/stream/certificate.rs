@@ -11,13 +11,13 @@ use crate::zone::now;
 
 impl ProxyStream {
     /// Renews a certificate that is due, and updates the clock skew warning. An error closes the stream.
-    pub(super) async fn renew(&mut self) -> Result<(), Status> {
+    pub(super) fn renew(&mut self) -> Result<(), Status> {
         let due =
             self.credentials.iter().any(|(_, credential)| credential.is_due(self.conditions()));
         // Other proxies may have made room.
-        let is_reduced = self.proxy.reduction.is_some();
+        let is_reduced = self.proxy.reduction.is_some() || self.is_over_quota;
         if due || is_reduced || self.withheld || self.skew != self.current_skew() {
-            self.generate().await;
+            self.request_plan();
         }
         // The proxy's clock may have been set since it was read. A new stream brings a new reading.
         let stale = self.connection.clock().filter(|clock| clock.is_stale());

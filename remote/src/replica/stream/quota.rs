@@ -1,11 +1,16 @@
 //! Keeps the configuration of a stream's proxy within the quotas of its owners.
 
+use std::future::pending;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
 use higuma_meter::Interrupted;
 use higuma_model::{Account, Metric, QuotaScope, quota_remedy};
+use higuma_serve::run_blocking;
 use higuma_xds::{Footprint, Proxy, ProxyConfig, ProxyKind, Reduction, ResourceType, Versions};
 
 use super::ProxyStream;
-use crate::replica::limits::{Caller, PlanOwner};
+use crate::replica::limits::{Caller, Job, PlanOwner, Turn};
 use crate::zone::Zone;
 
 /// Returns the footprint of a new stream. Ingresses and egresses belong to the administrators.
@@ -19,12 +24,25 @@ pub(super) fn footprint(zone: &Zone, proxy: &Proxy, caller: &Caller) -> Footprin
     Footprint::new(&zone.views.borrow().world, &accounts)
 }
 
-/// The outcome of one attempt to generate a configuration.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Attempt {
-    Finished,
-    /// It was too expensive, and the next attempt skips more policies.
-    Reduced,
+/// A plan that waits for its turn. Meanwhile, the stream handles requests and updates its inbounds.
+pub(super) struct QueuedPlan {
+    turn: BoxFuture<'static, Arc<Turn>>,
+    job: Job,
+    reduction: Option<Reduction>,
+}
+
+/// Waits for the turn of the queued plan, if there is one. Cancel safe.
+pub(super) async fn next_turn(queued: &mut Option<QueuedPlan>) -> Arc<Turn> {
+    match queued {
+        Some(queued) => queued.turn.as_mut().await,
+        None => pending().await,
+    }
+}
+
+/// Why a configuration was not sent.
+pub(super) enum TooExpensive {
+    Interrupted(Interrupted),
+    OverQuota { reason: String, rejected: Box<ProxyConfig> },
 }
 
 impl ProxyStream {
@@ -38,29 +56,67 @@ impl ProxyStream {
         }
     }
 
-    /// Generates and sends the proxy's configuration, without expensive policies if it does not fit otherwise.
-    pub(super) async fn generate(&mut self) {
-        let zone = self.zone.clone();
-        let owner = self.plan_owner();
-        self.proxy.reduction = None;
-        self.is_over_quota = false;
-
-        loop {
-            let result = zone.limits.planners.run(&owner, |limits| self.try_generate(limits)).await;
-            let attempt = result.unwrap_or_else(|error| self.reduce(explain(error, &owner), None));
-            if attempt == Attempt::Finished {
-                return;
-            }
+    /// Schedules the generation of the proxy's whole configuration.
+    pub(super) fn request_plan(&mut self) {
+        match &self.queued {
+            None => self.enqueue(Job::Plan, None),
+            Some(queued) => self.is_reduction_outdated |= queued.reduction.is_some(),
         }
     }
 
-    /// Skips further policies. If there are none, the proxy keeps what it has and confirms no newer version. It
-    /// gets only the certificates and endpoints of the `rejected` configuration.
-    pub(super) fn reduce(&mut self, reason: String, rejected: Option<&ProxyConfig>) -> Attempt {
-        if let Some(next) = Reduction::next(self.proxy.reduction.as_ref(), reason.clone(), rejected)
-        {
-            self.proxy.reduction = Some(next);
-            return Attempt::Reduced;
+    fn enqueue(&mut self, job: Job, reduction: Option<Reduction>) {
+        let turn = Box::pin(self.zone.limits.planners.turn(job, self.plan_owner()));
+        self.queued = Some(QueuedPlan { turn, job, reduction });
+    }
+
+    /// Runs the queued plan. If that is too expensive, queues one with higher limits or fewer policies.
+    pub(super) fn run_plan(&mut self, turn: &Turn) {
+        let Some(QueuedPlan { job, reduction, .. }) = self.queued.take() else { return };
+        let in_effect = std::mem::replace(&mut self.proxy.reduction, reduction);
+
+        if let Err(error) = run_blocking(|| self.generate(turn.limits)) {
+            let tried = std::mem::replace(&mut self.proxy.reduction, in_effect);
+            match error {
+                TooExpensive::Interrupted(_) if job == Job::Plan => {
+                    self.enqueue(Job::SlowPlan, tried)
+                }
+                TooExpensive::Interrupted(error) => {
+                    self.reduce(tried.as_ref(), &explain(error, &self.plan_owner()), None);
+                }
+                TooExpensive::OverQuota { reason, rejected } => {
+                    self.reduce(tried.as_ref(), &reason, Some(&rejected));
+                }
+            }
+        }
+
+        if self.queued.is_none() && std::mem::take(&mut self.is_reduction_outdated) {
+            self.request_plan();
+        }
+    }
+
+    /// Sends the proxy's inbounds ahead of a plan that is slow or does not fit. Other owners decide how large
+    /// its outbounds are, and must not be able to delay a denial. This confirms no version.
+    pub(super) async fn send_inbounds(&mut self) {
+        self.inbounds_deadline = None;
+        if !self.is_active() {
+            return;
+        }
+
+        let turn = self.zone.limits.planners.turn(Job::Update, self.plan_owner()).await;
+        let view = self.zone.views.borrow().clone();
+        let inbounds = || view.world.inbounds(&self.proxy, &self.plan);
+        let Ok(updates) = run_blocking(|| turn.limits.run(inbounds)) else { return };
+
+        if self.footprint.charge_updates(&updates, self.proxy.reduction.as_ref()).is_ok() {
+            self.out.extend(self.session.on_update(updates, Versions::default()));
+        }
+    }
+
+    /// Queues a plan that skips more policies than were `tried`. If there are none, the proxy keeps what it has and
+    /// confirms no newer version. It gets only the certificates and endpoints of the `rejected` configuration.
+    fn reduce(&mut self, tried: Option<&Reduction>, reason: &str, rejected: Option<&ProxyConfig>) {
+        if let Some(next) = Reduction::next(tried, reason.to_owned(), rejected) {
+            return self.enqueue(Job::Plan, Some(next));
         }
 
         if let Some(ProxyConfig { config, .. }) = rejected {
@@ -76,7 +132,6 @@ impl ProxyStream {
         self.is_over_quota = true;
         self.faults = [format!("its new configuration is rejected, because {reason}")].into();
         self.record_acks();
-        Attempt::Finished
     }
 }
 

@@ -167,7 +167,7 @@ impl System {
         let limits = Limits { memory: 32 << 20, cpu_time: Duration::from_millis(100) };
         let _ = limits.run(|| self.configure("default", "wide"));
 
-        let index = ZoneIndex::new(&self.east, "east");
+        let index = ZoneIndex::new(&self.east, "east", "default");
         for name in ["web", "wide"] {
             let dataplane = self.east.get(&Key::new(Kind::Dataplane, "default", name)).unwrap();
             let _ = limits.run(|| higuma_xds::rules(&index, dataplane));

@@ -91,3 +91,16 @@ fn keeps_vip_listener_without_endpoints() {
     let config = web_config(&World::new("east", Loopback::Allowed, &state));
     assert!(config.listeners.contains_key("outbound:240.1.0.1:80"));
 }
+
+#[test]
+fn widening_a_permission_closes_connections_at_an_egress() {
+    let mesh = format!("{MESH}routing: {{zoneEgress: true}}\n");
+    let external = "type: ExternalService\nmesh: default\nname: bank\n\
+        tags: {kuma.io/service: bank, kuma.io/protocol: http}\nnetworking: {address: '192.0.2.9:80'}\n";
+    let narrow = from(&[("Allow", "a: p")]);
+    let wide = from(&[("Allow", "")]);
+
+    let text = warnings(&[&mesh, external, &narrow], &[&mesh, external, &wide]);
+    assert!(text.contains("to bank in mesh default: an egress reconnects"), "{text}");
+    assert_eq!(warnings(&[MESH, external, &narrow], &[MESH, external, &wide]), "");
+}
