@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::{Path, State};
 use higuma_serve::axum::http::{HeaderMap, StatusCode, Uri};
 use higuma_serve::axum::response::IntoResponse;
 use higuma_serve::axum::routing::{any, get};
-use higuma_serve::axum::{Json, Router};
-use higuma_serve::{HttpServer, Tasks, listen};
+use higuma_serve::{HttpServer, Json, Tasks, listen};
 use reqwest::Url;
 use serde_json::{Value, json};
 use tokio::time::Instant;

@@ -23,7 +23,7 @@ use higuma_serve::Metrics;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use serde::Deserialize;
-use serde_json::value::RawValue;
+use serde::de::IgnoredAny;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
@@ -244,16 +244,21 @@ fn parse(line: &[u8]) -> Option<(&str, Cow<'_, str>)> {
     #[derive(Deserialize)]
     struct Record<'a> {
         address: &'a str,
-        /// Absent if the format omits empty values and all of them are empty.
-        #[serde(borrow)]
-        message: Option<&'a RawValue>,
     }
-    let Record { address, message } = serde_json::from_slice(line).ok()?;
+
+    let line = str::from_utf8(line).ok()?;
+    let Record { address } = serde_json::from_str(line).ok()?;
     let (host, port) = address.rsplit_once(':')?;
     if host.is_empty() || port.parse::<u16>().is_err() || address.len() > MAX_ADDRESS_BYTES {
         return None;
     }
-    let message = message.map_or("{}", RawValue::get);
+
+    // It is absent if the format omits empty values and all of them are empty.
+    let rest = line.split_once(r#""message":"#).map_or("{}", |(_, rest)| rest.trim_start());
+    let mut values = serde_json::Deserializer::from_str(rest).into_iter::<IgnoredAny>();
+    values.next()?.ok()?;
+
+    let message = &rest[..values.byte_offset()];
     if !message.starts_with('"') {
         return Some((address, message.into()));
     }

@@ -3,8 +3,11 @@
 use anyhow::Context as _;
 use higuma_model::{Document, Kind};
 use kube::api::{Api, ApiResource, DynamicObject};
-use kube::{Client, Config};
+use kube::core::DynamicResourceScope;
+use kube::{Client, Config, Resource};
 use serde_json::{Value, json};
+
+use crate::lenient::{Lenient, with_lossy_utf8};
 
 /// Kuma's API group and version.
 pub(crate) const GROUP: &str = "kuma.io";
@@ -45,6 +48,18 @@ impl Type {
 
     /// Returns the API for one namespace, or for the whole cluster if `namespace` is empty.
     pub(crate) fn api(&self, client: &Client, namespace: &str) -> Api<DynamicObject> {
+        self.api_as(client, namespace)
+    }
+
+    /// Like [`api`](Self::api), for objects that a tenant can write.
+    pub(crate) fn lenient_api(&self, client: &Client, namespace: &str) -> Api<Lenient> {
+        self.api_as(client, namespace)
+    }
+
+    fn api_as<T>(&self, client: &Client, namespace: &str) -> Api<T>
+    where
+        T: Resource<DynamicType = ApiResource, Scope = DynamicResourceScope>,
+    {
         match namespace {
             "" => Api::all_with(client.clone(), &self.0),
             _ => Api::namespaced_with(client.clone(), namespace, &self.0),
@@ -58,9 +73,9 @@ impl Type {
         namespace: &str,
         name: &str,
     ) -> anyhow::Result<Option<Value>> {
-        let object = self.api(client, namespace).get_opt(name).await;
+        let object = self.lenient_api(client, namespace).get_opt(name).await;
         let object = object.with_context(|| format!("failed to get {} {name}", self.kind()))?;
-        Ok(object.map(serde_json::to_value).transpose()?)
+        Ok(object.map(|Lenient(object)| serde_json::to_value(object)).transpose()?)
     }
 }
 
@@ -71,7 +86,8 @@ pub(crate) fn plural(kind: Kind) -> String {
 /// Creates a client from the pod's service account or from `KUBECONFIG`, without connecting.
 pub(crate) async fn client() -> anyhow::Result<Client> {
     let config = Config::infer().await.context("no Kubernetes credentials: run in a pod")?;
-    Client::try_from(config).context("invalid Kubernetes credentials")
+    let client = Client::try_from(config).context("invalid Kubernetes credentials")?;
+    Ok(with_lossy_utf8(client))
 }
 
 /// Returns the elements of an array, or none for any other value.

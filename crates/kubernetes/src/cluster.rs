@@ -1,11 +1,12 @@
 //! The last known state of a Kubernetes cluster. Clones share structure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use higuma_model::Kind;
+use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use imbl::{OrdMap, OrdSet, ordset};
 
 use crate::objects::{Manifest, Namespace, ObjectKey, Pod, Service, Slice};
 
@@ -15,19 +16,20 @@ pub(crate) struct Table<T> {
     pub(crate) cluster: Option<Arc<str>>,
     pub(crate) items: OrdMap<ObjectKey, Arc<T>>,
     /// The objects that exist, but that their namespace has no room for. What is stored for them is kept.
-    pub(crate) omitted: OrdSet<ObjectKey>,
+    /// The values are the cluster IPs of Services.
+    pub(crate) omitted: OrdMap<ObjectKey, Vec<IpAddr>>,
 }
 
 /// What is known of one object.
 pub(crate) enum Entry<T> {
     Absent,
-    Omitted,
+    Omitted { cluster_ips: Vec<IpAddr> },
     Held(T),
 }
 
 impl<T> Default for Table<T> {
     fn default() -> Self {
-        Self { cluster: None, items: OrdMap::new(), omitted: OrdSet::new() }
+        Self { cluster: None, items: OrdMap::new(), omitted: OrdMap::new() }
     }
 }
 
@@ -47,20 +49,20 @@ impl<T: PartialEq> Table<T> {
     }
 
     pub(crate) fn is_omitted(&self, namespace: &str, name: &str) -> bool {
-        !self.omitted.is_empty() && self.omitted.contains(&(namespace.into(), name.into()))
+        !self.omitted.is_empty() && self.omitted.contains_key(&(namespace.into(), name.into()))
     }
 
     /// Returns the name of an omitted object of a namespace, if there is any.
     pub(crate) fn first_omitted(&self, namespace: &str) -> Option<&str> {
-        let (found, name) = self.omitted.get_next(&(namespace.into(), "".into()))?;
+        let ((found, name), _) = self.omitted.get_next(&(namespace.into(), "".into()))?;
         (**found == *namespace).then_some(name)
     }
 
     /// Replaces an object, and returns whether that is a change.
     pub(crate) fn set(&mut self, key: ObjectKey, entry: Entry<T>) -> bool {
         let is_same = match &entry {
-            Entry::Absent => !self.items.contains_key(&key) && !self.omitted.contains(&key),
-            Entry::Omitted => self.omitted.contains(&key),
+            Entry::Absent => !self.items.contains_key(&key) && !self.omitted.contains_key(&key),
+            Entry::Omitted { cluster_ips } => self.omitted.get(&key) == Some(cluster_ips),
             Entry::Held(item) => self.items.get(&key).is_some_and(|held| **held == *item),
         };
         if is_same {
@@ -71,8 +73,8 @@ impl<T: PartialEq> Table<T> {
         self.omitted.remove(&key);
         match entry {
             Entry::Absent => {}
-            Entry::Omitted => {
-                self.omitted.insert(key);
+            Entry::Omitted { cluster_ips } => {
+                self.omitted.insert(key, cluster_ips);
             }
             Entry::Held(item) => {
                 self.items.insert(key, Arc::new(item));
@@ -84,7 +86,9 @@ impl<T: PartialEq> Table<T> {
     /// Returns the objects that are omitted either now or in `before`.
     fn changed_omissions<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a ObjectKey> {
         before.omitted.diff(&self.omitted).map(|item| match item {
-            ordset::DiffItem::Add(key) | ordset::DiffItem::Remove(key) => key,
+            DiffItem::Add(key, _)
+            | DiffItem::Remove(key, _)
+            | DiffItem::Update { new: (key, _), .. } => key,
         })
     }
 
@@ -134,6 +138,18 @@ impl Cluster {
     pub(crate) fn uid(&self) -> Option<&Arc<str>> {
         let others = [&self.namespaces.cluster, &self.services.cluster, &self.slices.cluster];
         self.pods.cluster.as_ref().filter(|_| others.iter().all(|uid| **uid == self.pods.cluster))
+    }
+
+    /// Returns the cluster IPs of a Service, even if it is omitted.
+    pub(crate) fn cluster_ips(&self, namespace: &str, name: &str) -> &[IpAddr] {
+        let held = self.services.get(namespace, name).map(|service| &service.addresses);
+        let omitted = || self.services.omitted.get(&(namespace.into(), name.into()));
+        held.or_else(omitted).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns whether the namespaces are unchanged, and with them the service names that each may use.
+    pub fn has_same_namespaces(&self, before: &Self) -> bool {
+        self.uid() == before.uid() && self.namespaces.is_same(&before.namespaces)
     }
 
     /// Returns the pods whose proxies may be defined differently than in `before`.

@@ -127,7 +127,7 @@ impl Cluster {
             return stored.and_then(stored_proxy).ok_or_else(|| PodError::Pending(reason.into()));
         }
         if self.pods.is_omitted(&identity.namespace, &identity.name) {
-            if stored.is_some_and(|stored| self.has_withdrawn_name(&identity.namespace, stored)) {
+            if stored.is_some_and(|stored| self.has_withdrawn_name(stored)) {
                 return Err(PodError::Unknown(key.name().to_owned()));
             }
 
@@ -175,10 +175,15 @@ impl Cluster {
         let mut allowed =
             self.namespaces.get("", namespace).into_iter().flat_map(|it| &it.allowed_services);
         service.split('_').skip(1).take(2).eq([namespace, "svc"])
+            || service.rsplit('_').take(2).eq(["svc", namespace])
             || allowed.any(|name| name == service)
     }
 
-    fn has_withdrawn_name(&self, namespace: &str, stored: &Resource) -> bool {
+    /// Returns whether a stored Dataplane of this cluster has a service name that its namespace may no longer use.
+    pub fn has_withdrawn_name(&self, stored: &Resource) -> bool {
+        let is_pod = stored.labels.contains_key(POD_UID_LABEL)
+            && self.uid().is_some_and(|uid| stored.source_cluster() == Some(uid));
+        let Some(namespace) = stored.tenant_namespace().filter(|_| is_pod) else { return false };
         let Ok(dataplane) = stored.decode::<Dataplane>() else { return false };
         dataplane.services().any(|service| !self.may_provide(namespace, service))
     }

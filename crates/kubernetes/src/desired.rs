@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use higuma_model::spec::{Mesh, MeshServicesMode};
+use higuma_model::spec::{ClusterService, Mesh, MeshServicesMode};
 use higuma_model::{
     CLUSTER_KEYS_PREFIX, DEFAULT_MESH, Document, Key, Kind, Labels, Resource, Snapshot, labels,
 };
@@ -176,10 +176,11 @@ impl Desired {
             let (key, source) = (&resource.key, resource.source_cluster());
             let namespace = source_namespace(&resource.labels);
             let is_generated = key.kind() == Kind::ClusterService
-                || resource
-                    .labels
-                    .get(labels::MANAGED_BY)
-                    .is_some_and(|by| by == SERVICE_CONTROLLER);
+                || key.kind() == Kind::MeshService
+                    && resource
+                        .labels
+                        .get(labels::MANAGED_BY)
+                        .is_some_and(|by| by == SERVICE_CONTROLLER);
             let listed = match is_generated {
                 true => self.cluster.uid(),
                 false => self.cluster.manifests.get(&key.kind()).and_then(|it| it.cluster.as_ref()),
@@ -187,13 +188,27 @@ impl Desired {
             let service = key.name().rsplit_once('.').filter(|_| is_generated);
             let is_omitted = service
                 .is_some_and(|(name, namespace)| self.cluster.services.is_omitted(namespace, name));
-            listed.is_some_and(|uid| source == Some(uid))
-                && !is_omitted
-                && resource.owner == placement.role.owner()
-                && !wanted.contains(&(key.clone(), namespace))
-                && !invalid.contains(&(key.kind(), key.name().to_owned(), namespace))
+            let is_imported = listed.is_some_and(|uid| source == Some(uid))
+                && resource.owner == placement.role.owner();
+            let has_object = is_omitted
+                || wanted.contains(&(key.clone(), namespace))
+                || invalid.contains(&(key.kind(), key.name().to_owned(), namespace));
+            is_imported && (!has_object || self.has_released_address(resource))
         };
         stored.filter(is_obsolete).collect()
+    }
+
+    /// Returns whether a ClusterService has an IP that its Service no longer has. Kubernetes can give that to
+    /// another namespace, so it cannot wait for an update that may be rejected.
+    fn has_released_address(&self, resource: &Resource) -> bool {
+        if resource.key.kind() != Kind::ClusterService {
+            return false;
+        }
+
+        let Some((name, namespace)) = resource.key.name().rsplit_once('.') else { return false };
+        let Ok(stored) = resource.decode::<ClusterService>() else { return false };
+        let current = self.cluster.cluster_ips(namespace, name);
+        stored.addresses.iter().any(|address| !current.contains(address))
     }
 
     /// Returns whether the cluster is known to have no Mesh.

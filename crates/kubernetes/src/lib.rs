@@ -16,6 +16,7 @@ mod dataplane;
 mod desired;
 mod import;
 pub mod injector;
+mod lenient;
 pub mod manifest;
 mod objects;
 mod placement;

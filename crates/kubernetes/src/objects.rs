@@ -9,6 +9,7 @@ use kube::api::DynamicObject;
 use serde_json::Value;
 
 use crate::api::{items, port, split, switch, text};
+use crate::cluster::Entry;
 
 /// A namespace, empty for a cluster-scoped object, and a name.
 pub(crate) type ObjectKey = (Arc<str>, Arc<str>);
@@ -32,9 +33,9 @@ pub(crate) trait Retained: Sized + PartialEq + Send + Sync + 'static {
         None
     }
 
-    /// Returns what to hold instead if the namespace has no room for the object. With `None`, only its name is held.
-    fn into_placeholder(self, _reason: String) -> Option<Self> {
-        None
+    /// Returns what to hold instead if the namespace has no room for the object.
+    fn into_placeholder(self, _reason: String) -> Entry<Self> {
+        Entry::Omitted { cluster_ips: Vec::new() }
     }
 
     fn key(object: &DynamicObject) -> ObjectKey {
@@ -214,6 +215,10 @@ pub(crate) fn protocol(name: &str) -> Option<&'static str> {
 }
 
 impl Retained for Service {
+    fn into_placeholder(self, _reason: String) -> Entry<Self> {
+        Entry::Omitted { cluster_ips: self.addresses }
+    }
+
     fn cost(&self) -> Option<Cost> {
         /// The memory of one port, with the documents that are derived from it.
         const PORT_BYTES: u64 = 8 << 10;
@@ -307,11 +312,11 @@ impl Retained for Manifest {
     }
 
     /// Keeps enough to write the object's status, and to know that it has not been deleted.
-    fn into_placeholder(self, reason: String) -> Option<Self> {
+    fn into_placeholder(self, reason: String) -> Entry<Self> {
         let metadata = &self.value["metadata"];
         let metadata =
             serde_json::json!({"name": metadata["name"], "namespace": metadata["namespace"]});
-        Some(Self {
+        Entry::Held(Self {
             value: serde_json::json!({"metadata": metadata}),
             rejection: Some(reason),
             ..self

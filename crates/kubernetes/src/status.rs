@@ -36,6 +36,10 @@ pub(crate) struct Outcome {
 pub(crate) type Outcomes = OrdMap<Source, Outcome>;
 
 impl Outcome {
+    fn version(&self) -> Option<u64> {
+        self.result.as_ref().ok().copied()
+    }
+
     fn condition(&self, name: &str) -> Option<&Value> {
         items(&self.manifest.conditions).iter().find(|condition| condition["type"] == name)
     }
@@ -81,6 +85,34 @@ impl Outcome {
     }
 }
 
+/// The stored version that each object's conditions were written for. Its generation is not enough, because that
+/// does not change with labels such as `kuma.io/effect` and `kuma.io/mesh`.
+#[derive(Default)]
+struct ConfirmedVersions(BTreeMap<Source, Option<u64>>);
+
+impl ConfirmedVersions {
+    /// Returns the objects whose conditions may still change. A new leader trusts those that it finds.
+    fn open<'a>(&mut self, all: &'a Outcomes) -> Vec<(&'a Source, &'a Outcome)> {
+        self.0.retain(|source, _| all.contains_key(source));
+
+        let mut open = Vec::new();
+        for (source, outcome) in all {
+            let confirmed = self.0.entry(source.clone()).or_insert_with(|| outcome.version());
+            if *confirmed != outcome.version() || !outcome.has_converged() {
+                open.push((source, outcome));
+            }
+        }
+        open
+    }
+
+    /// Records the version of an object that already has the `conditions` that it should have.
+    fn record(&mut self, source: &Source, outcome: &Outcome, conditions: &Value) {
+        if *conditions == outcome.manifest.conditions {
+            self.0.insert(source.clone(), outcome.version());
+        }
+    }
+}
+
 /// Writes the conditions that differ from those of the objects.
 pub(crate) async fn report(
     client: &Client,
@@ -90,15 +122,17 @@ pub(crate) async fn report(
     let new_backoff = || Backoff::new(POLL_INTERVALS.0, POLL_INTERVALS.1);
     // The objects that were patched, as long as the watch still reports their previous version.
     let (mut patched, mut backoff) = (BTreeMap::<Source, Arc<Manifest>>::new(), new_backoff());
+    let mut confirmed = ConfirmedVersions::default();
     loop {
         let all = outcomes.borrow_and_update().clone();
         patched
             .retain(|source, old| all.get(source).is_some_and(|it| Arc::ptr_eq(&it.manifest, old)));
-        let open: Vec<_> = all.iter().filter(|(_, outcome)| !outcome.has_converged()).collect();
+        let open = confirmed.open(&all);
         let applied = if open.is_empty() { Default::default() } else { target.applied().await };
         let mut is_waiting = false;
         for (source, outcome) in open {
             let conditions = outcome.conditions(&applied, &now());
+            confirmed.record(source, outcome, &conditions);
             is_waiting |= outcome.result.is_ok();
             if conditions != outcome.manifest.conditions && !patched.contains_key(source) {
                 if let Err(error) = patch(client, source, &outcome.manifest, conditions).await {
@@ -125,7 +159,7 @@ async fn patch(
 ) -> anyhow::Result<()> {
     // The UID is a precondition: a new object of the same name must not get this status.
     let body = json!({"metadata": {"uid": manifest.uid}, "status": {"conditions": conditions}});
-    let (api, params) = (Type::of(*kind).api(client, namespace), PatchParams::default());
+    let (api, params) = (Type::of(*kind).lenient_api(client, namespace), PatchParams::default());
     tokio::time::timeout(REQUEST_TIMEOUT, api.patch_status(name, &params, &Patch::Merge(body)))
         .await??;
     Ok(())
@@ -137,4 +171,31 @@ pub(crate) fn unix_now() -> i64 {
 
 fn now() -> String {
     rfc3339(Timestamp(unix_now() * 1000)).replace(".000Z", "Z")
+}
+
+#[cfg(test)]
+mod tests {
+    use higuma_model::Kind;
+
+    use super::*;
+    use crate::objects::Retained as _;
+
+    #[test]
+    fn new_version_of_the_same_generation_must_converge_again() {
+        let conditions = json!([{"type": "Converged", "status": "True", "observedGeneration": 1}]);
+        let object = json!({"metadata": {"name": "deny", "uid": "1", "generation": 1}, "status": {"conditions": conditions}});
+        let manifest = Arc::new(Manifest::parse(serde_json::from_value(object).unwrap()).unwrap());
+        let source = (Kind::MeshTrafficPermission, ("shop".into(), "deny".into()), false);
+        let stored_at = |version| {
+            let outcome = Outcome { manifest: manifest.clone(), key: None, result: Ok(version) };
+            Outcomes::unit(source.clone(), outcome)
+        };
+
+        let mut confirmed = ConfirmedVersions::default();
+        assert_eq!(confirmed.open(&stored_at(5)).len(), 0);
+        assert_eq!(confirmed.open(&stored_at(6)).len(), 1);
+
+        confirmed.record(&source, &stored_at(6)[&source], &conditions);
+        assert_eq!(confirmed.open(&stored_at(6)).len(), 0);
+    }
 }

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{self, Type, text};
 use crate::cluster::{Cluster, Entry, Table};
 use crate::dataplane::PROXY_LABEL;
+use crate::lenient::Lenient;
 use crate::objects::Retained;
 use crate::placement::Placement;
 use crate::token::ISSUER_FIELD;
@@ -113,7 +114,8 @@ impl Watcher {
         config: watcher::Config,
         table: impl Fn(&mut Cluster) -> &mut Table<T> + Send,
     ) -> Infallible {
-        let start = || watcher::watcher(of.api(&self.client, namespace), config.clone()).boxed();
+        let start =
+            || watcher::watcher(of.lenient_api(&self.client, namespace), config.clone()).boxed();
         let mut events = start();
         let mut fitting = self.fetch_fitting(&of).boxed();
         let mut listed = Table::default();
@@ -127,7 +129,7 @@ impl Watcher {
                 event = events.next() => event.expect("invariant: a watcher never ends"),
                 object = &mut fitting, if watching_since.is_some() => {
                     fitting = self.fetch_fitting(&of).boxed();
-                    Ok(Event::Apply(object))
+                    Ok(Event::Apply(Lenient(object)))
                 }
             };
             let event = match event {
@@ -162,7 +164,7 @@ impl Watcher {
                     self.usage().release_all(of.kind());
                     continue;
                 }
-                Event::InitApply(object) => {
+                Event::InitApply(Lenient(object)) => {
                     let key = T::key(&object);
                     listed.set(key, self.retain(&of, object));
                     continue;
@@ -174,8 +176,8 @@ impl Watcher {
                     watching_since = Some(Instant::now());
                     continue;
                 }
-                Event::Apply(object) => (T::key(&object), self.retain(&of, object)),
-                Event::Delete(object) => {
+                Event::Apply(Lenient(object)) => (T::key(&object), self.retain(&of, object)),
+                Event::Delete(Lenient(object)) => {
                     let key = T::key(&object);
                     self.usage().release(of.kind(), &key);
                     (key, Entry::Absent)
@@ -205,7 +207,7 @@ impl Watcher {
 
         let (namespace, name) = key;
         tracing::warn!(kind = of.kind(), %namespace, %name, %error, "skipped an object");
-        item.into_placeholder(error.to_string()).map_or(Entry::Omitted, Entry::Held)
+        item.into_placeholder(error.to_string())
     }
 
     /// Waits until an omitted object fits, and fetches it. If it has changed, the watch delivers it instead.
@@ -215,8 +217,9 @@ impl Watcher {
             if let Some(key @ (namespace, name)) = &next().map(|(key, _)| key) {
                 // The key of an EndpointSlice starts with its Service.
                 let name = name.rsplit('/').next().unwrap_or(name);
-                let api = of.api(&self.client, namespace);
-                if let Ok(Ok(object)) = tokio::time::timeout(REQUEST_TIMEOUT, api.get(name)).await
+                let api = of.lenient_api(&self.client, namespace);
+                if let Ok(Ok(Lenient(object))) =
+                    tokio::time::timeout(REQUEST_TIMEOUT, api.get(name)).await
                     && next() == Some((key.clone(), object.metadata.resource_version.clone()))
                 {
                     return object;
@@ -306,8 +309,12 @@ fn backoff() -> Backoff {
 }
 
 fn is_response(error: &watcher::Error) -> bool {
-    use watcher::Error::{InitialListFailed, WatchStartFailed};
-    matches!(error, InitialListFailed(kube::Error::Api(_)) | WatchStartFailed(kube::Error::Api(_)))
+    use watcher::Error::{InitialListFailed, WatchFailed, WatchStartFailed};
+
+    let (InitialListFailed(cause) | WatchStartFailed(cause) | WatchFailed(cause)) = error else {
+        return false;
+    };
+    matches!(cause, kube::Error::Api(_) | kube::Error::SerdeError(_))
 }
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ use reqwest::header::{AUTHORIZATION, HeaderValue};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, RequestBuilder, StatusCode, Url};
 use serde::Deserialize;
+use serde::de::{Deserializer, Error as _};
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Kuma's maximum.
@@ -52,11 +52,22 @@ pub struct KumaClient {
 }
 
 #[derive(Deserialize)]
-struct Page<'a> {
+struct Page {
     total: usize,
-    #[serde(borrow)]
-    items: Vec<&'a RawValue>,
+    items: Vec<JsonText>,
     next: Option<String>,
+}
+
+/// Any JSON value, as text. A [`Value`] can take 30 times as much memory.
+struct JsonText(String);
+
+impl<'de> Deserialize<'de> for JsonText {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut text = serde_json::to_string(&serde_transcode::Transcoder::new(deserializer))
+            .map_err(D::Error::custom)?;
+        text.shrink_to_fit();
+        Ok(Self(text))
+    }
 }
 
 /// Kuma's error format, which tells its 404 from that of a load balancer.
@@ -204,7 +215,7 @@ impl KumaClient {
             url.set_query(Some(&format!("size={PAGE_SIZE}&offset={}", items.len())));
             let body = self.send(self.http.get(url)).await?;
             let body = body.ok_or_else(|| self.invalid(path, "Kuma does not know this type"))?;
-            let page: Page<'_> =
+            let page: Page =
                 serde_json::from_slice(&body).map_err(|error| self.invalid(path, error))?;
             bytes += body.len();
             let count = items.len() + page.items.len();
@@ -216,8 +227,8 @@ impl KumaClient {
             if is_last && count < page.total {
                 return Err(self.changed(path));
             }
-            for item in page.items {
-                items.push(parse(item.get()).map_err(|error| self.invalid(path, error))?);
+            for JsonText(item) in page.items {
+                items.push(parse(&item).map_err(|error| self.invalid(path, error))?);
             }
             if is_last {
                 return Ok((items, is_stable));

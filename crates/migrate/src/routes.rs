@@ -13,10 +13,11 @@ use higuma_api::migration::{KumaApi, MAX_LISTED, Migration, StopMode, StopReques
 use higuma_model::{Check, Key, Kind, Snapshot};
 use higuma_rest::{Action, ApiError};
 use higuma_serve::axum::Router;
-use higuma_serve::axum::extract::rejection::{JsonRejection, QueryRejection};
-use higuma_serve::axum::extract::{DefaultBodyLimit, Json, Query, State};
+use higuma_serve::axum::extract::rejection::QueryRejection;
+use higuma_serve::axum::extract::{DefaultBodyLimit, Query, State};
 use higuma_serve::axum::http::StatusCode;
 use higuma_serve::axum::routing::{get, post};
+use higuma_serve::{Json, JsonRejection};
 use higuma_store::Consistency;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -108,7 +109,7 @@ async fn probe(client: &KumaClient, zone: &str) -> Result<Listing, KumaError> {
 }
 
 async fn start(State(mirroring): Shared, body: Body<KumaApi>) -> Result<Json<Value>, ApiError> {
-    let Json(kuma) = body.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let Json(kuma) = body.map_err(|error| ApiError::bad_request(error.to_string()))?;
     let client =
         KumaClient::new(&kuma).map_err(|error| ApiError::bad_request(error.to_string()))?;
     let listing = client.within(KUMA_TIMEOUT, probe(&client, mirroring.zone())).await;
@@ -135,7 +136,7 @@ async fn start(State(mirroring): Shared, body: Body<KumaApi>) -> Result<Json<Val
 
 async fn stop(State(mirroring): Shared, body: Body<StopRequest>) -> Result<Json<Value>, ApiError> {
     let Json(StopRequest { mode }) =
-        body.map_err(|error| ApiError::bad_request(error.body_text()))?;
+        body.map_err(|error| ApiError::bad_request(error.to_string()))?;
     let (snapshot, Settings { kuma, .. }, unchanged) = mirroring.current().await?;
     if mode != StopMode::Detach {
         let listing = mirroring.list(&kuma).await.map_err(|error| {
@@ -182,7 +183,7 @@ async fn status(
     State(mirroring): Shared,
     query: Result<Query<StatusQuery>, QueryRejection>,
 ) -> Result<Json<Migration>, ApiError> {
-    let Query(StatusQuery { ready }) = query.map_err(|it| ApiError::bad_request(it.body_text()))?;
+    let Query(StatusQuery { ready }) = query.map_err(|it| ApiError::bad_request(it.to_string()))?;
     let (_, Settings { kuma, stop }, _) = mirroring.current().await?;
     let mut migration = Migration {
         zone: mirroring.zone().to_owned(),

@@ -20,13 +20,13 @@ use higuma_model::{
 };
 use higuma_rest::{Action, Api, ApiError, IdempotencyKey};
 use higuma_serve::axum::Router;
-use higuma_serve::axum::extract::rejection::JsonRejection;
-use higuma_serve::axum::extract::{DefaultBodyLimit, Json, Path, Request, State};
+use higuma_serve::axum::extract::{DefaultBodyLimit, Path, Request, State};
 use higuma_serve::axum::http::StatusCode;
 use higuma_serve::axum::http::request::Parts;
 use higuma_serve::axum::middleware::{self, Next};
 use higuma_serve::axum::response::{IntoResponse as _, Response};
 use higuma_serve::axum::routing::{get, post};
+use higuma_serve::{Json, JsonRejection};
 use higuma_store::{Consistency, Store, WriteError};
 use serde_json::{Value, json};
 
@@ -175,7 +175,7 @@ async fn revoke(
     body: Result<Json<Value>, JsonRejection>,
 ) -> Result<Response, ApiError> {
     let action = Action::RevokeZone;
-    let Json(body) = body.map_err(|reason| ApiError::bad_request(reason.body_text()))?;
+    let Json(body) = body.map_err(|reason| ApiError::bad_request(reason.to_string()))?;
     let idempotency_key =
         IdempotencyKey::from_request(action, &request, body.to_string().as_bytes())?;
     let serial = match &body["certificate"] {
@@ -311,7 +311,7 @@ async fn replace(
     body: Result<Json<Value>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
     let action = Action::ReplaceZone;
-    let Json(body) = body.map_err(|reason| ApiError::bad_request(reason.body_text()))?;
+    let Json(body) = body.map_err(|reason| ApiError::bad_request(reason.to_string()))?;
     let store = body["store"].as_str().and_then(parse_cluster);
     let store = store.ok_or_else(|| {
         ApiError::bad_request(

@@ -18,10 +18,10 @@ use higuma_kds::{
 use higuma_model::{ClusterId, Owner, ca_revocations_key};
 use higuma_rest::ApiError;
 use higuma_serve::axum::Router;
-use higuma_serve::axum::extract::rejection::JsonRejection;
-use higuma_serve::axum::extract::{DefaultBodyLimit, Json, RawQuery, State};
+use higuma_serve::axum::extract::{DefaultBodyLimit, RawQuery, State};
 use higuma_serve::axum::http::StatusCode;
 use higuma_serve::axum::routing::{any, get, post};
+use higuma_serve::{Json, JsonRejection};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -155,7 +155,7 @@ async fn adopt(
     request: Result<Json<PositionJson>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
     let foreign = parse_prune(query.as_deref())?;
-    let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let Json(request) = request.map_err(|error| ApiError::bad_request(error.to_string()))?;
     let adopted = api.adoption()?.adopt(request.position()?, foreign).await;
     let offer = adopted.map_err(|error| {
         let (status, title) = match error {

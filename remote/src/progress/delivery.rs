@@ -31,12 +31,12 @@ impl Delivery {
         let peers = zone.replicas.as_ref().map(|replicas| replicas.view().peers);
         let peers = peers.unwrap_or_default();
         let mut delivery = Self::new(&zone.role, &view, &zone.acks.proxies(), &peers);
-        let rejects_any = !zone.rejected.borrow().is_empty();
         zone.rejected.borrow().limit(&mut delivery.report);
+        for mesh in zone.rejected.borrow().meshes() {
+            delivery.hold_back(mesh);
+        }
         if zone.safe_mode {
             SAFE_MODE.clone_into(&mut delivery.report.pending);
-        }
-        if rejects_any || zone.safe_mode {
             delivery.hold_back(MeshVersions::ALL);
         }
 

@@ -1,7 +1,8 @@
 //! Resources that one end of the sync could not accept. They have not been delivered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use higuma_api::progress::MeshVersions;
 use higuma_kds::batch::{Batch, Verdict};
 use higuma_kds::inbox::{Skipped, ZoneReport};
 use higuma_model::{Author, ClusterId, Key, Kind, Snapshot, unhashed_name};
@@ -44,9 +45,17 @@ impl Rejected {
         }
     }
 
-    /// Returns whether the zone has accepted everything that the global sent.
-    pub(super) fn is_empty(&self) -> bool {
-        self.resources.is_empty()
+    /// Returns the meshes of which the zone has rejected something, or [`MeshVersions::ALL`].
+    pub(super) fn meshes(&self) -> BTreeSet<&str> {
+        if self.resources.len() >= MAX_REJECTED {
+            return [MeshVersions::ALL].into();
+        }
+
+        let mut meshes = BTreeSet::new();
+        for [kind, mesh, name] in self.resources.keys() {
+            meshes.insert(if kind == Kind::Mesh.name() { name.as_str() } else { mesh });
+        }
+        meshes
     }
 
     /// Replaces the global's rejections. Returns whether they have changed.
@@ -117,6 +126,7 @@ mod tests {
             let mut report = ZoneReport { version: 9, ..ZoneReport::default() };
             rejected.record(batch);
             rejected.limit(&mut report);
+            assert_eq!(rejected.meshes() == ["default"].into(), report.version < 9);
             (report.version, report.pending.contains("MeshTimeout slow"))
         };
         assert_eq!(report_after(&batch), (6, true));

@@ -10,12 +10,12 @@ use higuma_model::spec::SERVICE_TAG;
 use higuma_model::{Document, Key, MAX_RESOURCE_BYTES, Rejection, Resource, UniqueKeys, Violation};
 use higuma_rest::{Action, ApiError};
 use higuma_serve::axum::Router;
-use higuma_serve::axum::extract::rejection::JsonRejection;
-use higuma_serve::axum::extract::{DefaultBodyLimit, Extension, Json, Request, State};
+use higuma_serve::axum::extract::{DefaultBodyLimit, Extension, Request, State};
 use higuma_serve::axum::http::{HeaderMap, StatusCode};
 use higuma_serve::axum::middleware::{self, Next};
 use higuma_serve::axum::response::{IntoResponse, Response};
 use higuma_serve::axum::routing::post;
+use higuma_serve::{Json, JsonRejection};
 use higuma_xds::{BootstrapRequest, ProxyKind, bootstrap};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -104,10 +104,10 @@ async fn serve_bootstrap(
     request: Result<Json<BootstrapBody>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
     let Json(request) = request.map_err(|error| match error {
-        JsonRejection::JsonDataError(_) if error.body_text().contains("`instance`") => {
+        JsonRejection::Invalid(_) if error.to_string().contains("`instance`") => {
             ApiError::bad_request(KUMA_DP)
         }
-        error => ApiError::bad_request(error.body_text()),
+        error => ApiError::bad_request(error.to_string()),
     })?;
     check_instance(&request.instance).map_err(ApiError::bad_request)?;
     if !zone.start.is_open() {
@@ -251,7 +251,7 @@ async fn replicas(
     auth: RequestAuth,
     request: Result<Json<ReplicasRequest>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
-    let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let Json(request) = request.map_err(|error| ApiError::bad_request(error.to_string()))?;
     let key = validated_key(&request.mesh, &request.name, "")?;
     Principal::authenticate(&zone, &auth, &key).map_err(|error| unauthenticated(&error, &key))?;
     let (control_planes, complete) = match &zone.replicas {
@@ -273,7 +273,7 @@ async fn leave(
     auth: RequestAuth,
     request: Result<Json<LeaveRequest>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
-    let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let Json(request) = request.map_err(|error| ApiError::bad_request(error.to_string()))?;
     let key = validated_key(&request.mesh, &request.name, &request.instance)?;
     let caller = authorize(&zone, &auth, &key)?;
     if !zone.connected.leave(&caller, &request.instance) {
@@ -291,7 +291,7 @@ async fn unmirrored(
     auth: RequestAuth,
     request: Result<Json<LeaveRequest>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
-    let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let Json(request) = request.map_err(|error| ApiError::bad_request(error.to_string()))?;
     let key = validated_key(&request.mesh, &request.name, &request.instance)?;
     authorize(&zone, &auth, &key)?;
     let done = tokio::time::timeout(LEAVE_TIMEOUT, zone.wait_unmirrored(&key, &request.instance));
@@ -305,7 +305,7 @@ async fn drained(
     auth: RequestAuth,
     request: Result<Json<ReplicasRequest>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
-    let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let Json(request) = request.map_err(|error| ApiError::bad_request(error.to_string()))?;
     let key = validated_key(&request.mesh, &request.name, "")?;
     authorize(&zone, &auth, &key)?;
     let confirmed = wait_for_proxies(&zone, &key, |stored| {
@@ -375,7 +375,7 @@ async fn health(
     auth: RequestAuth,
     request: Result<Json<HealthRequest>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
-    let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let Json(request) = request.map_err(|error| ApiError::bad_request(error.to_string()))?;
     let key = validated_key(&request.mesh, &request.name, &request.instance)?;
     let caller = authorize(&zone, &auth, &key)?;
     check_report(&request.inbounds).map_err(ApiError::bad_request)?;

@@ -206,6 +206,7 @@ async fn lead(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {
         wait_for_leadership(zone, true).await;
         tokio::select! {
             never = Importer::run(watcher, api) => return never,
+            never = remove_withdrawn_names(zone, watcher, api) => return never,
             never = sweep(zone, watcher, api) => return never,
             () = wait_for_leadership(zone, false) => {}
         }
@@ -226,6 +227,35 @@ async fn sweep(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {
                 tracing::warn!(proxy = %proxy.key, %error, "failed to remove the proxy of a deleted pod");
             }
         }
+    }
+}
+
+/// Removes the proxies that keep a service name which their namespace has lost. A pod can prevent the update of
+/// its Dataplane, by disconnecting or by making it invalid.
+async fn remove_withdrawn_names(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {
+    let mut previous = Cluster::default();
+    let mut found = BTreeSet::new();
+    loop {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        let cluster = watcher.cluster().borrow().clone();
+        if found.is_empty() && cluster.has_same_namespaces(&previous) {
+            continue;
+        }
+
+        // Any other pod is updated within one interval.
+        let overdue = std::mem::take(&mut found);
+        let snapshot = zone.store.snapshot();
+        let proxies =
+            snapshot.of_kind(Kind::Dataplane).filter(|proxy| cluster.has_withdrawn_name(proxy));
+        for proxy in Vec::from_iter(proxies) {
+            found.insert(proxy.key.clone());
+            if overdue.contains(&proxy.key)
+                && let Err(error) = api.delete(proxy).await
+            {
+                tracing::warn!(proxy = %proxy.key, %error, "failed to remove a proxy with a withdrawn name");
+            }
+        }
+        previous = cluster;
     }
 }
 

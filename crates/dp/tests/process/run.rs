@@ -10,10 +10,10 @@ use crate::support::{self, TIMEOUT, helper_command, static_bootstrap, wait_until
 use clap::Parser;
 use higuma_dp::{ProxyDocument, RunArgs, Sidecar, run_proxy};
 use higuma_model::Kind;
-use higuma_serve::HttpServer;
+use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::State;
 use higuma_serve::axum::routing::post;
-use higuma_serve::axum::{Json, Router};
+use higuma_serve::{HttpServer, Json};
 use higuma_testkit::{free_addr, loopback, poll_until, wait_for};
 use http::StatusCode;
 use serde_json::{Value, json};

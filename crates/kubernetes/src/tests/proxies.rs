@@ -168,9 +168,13 @@ fn omitted_pod_or_service_keeps_its_stored_inbounds() {
     let tags = |document: &Document| document.spec["networking"]["inbound"][0]["tags"].clone();
 
     let mut without_pod = cluster();
-    without_pod.pods.set(("shop".into(), "api-5f-x".into()), Entry::Omitted);
+    without_pod
+        .pods
+        .set(("shop".into(), "api-5f-x".into()), Entry::Omitted { cluster_ips: Vec::new() });
     let mut without_service = cluster();
-    without_service.services.set(("shop".into(), "api".into()), Entry::Omitted);
+    without_service
+        .services
+        .set(("shop".into(), "api".into()), Entry::Omitted { cluster_ips: Vec::new() });
 
     for cluster in [without_pod, without_service] {
         let proxy = cluster.proxy(&identity(), &key(), &state, true).unwrap();
@@ -178,4 +182,22 @@ fn omitted_pod_or_service_keeps_its_stored_inbounds() {
         assert!(proxy.problems[0].contains("--quota namespace/shop."));
         assert!(!cluster.is_deleted(&resource));
     }
+}
+
+#[test]
+fn stored_proxy_loses_a_name_with_its_namespace() {
+    let mut named = service();
+    named["metadata"]["annotations"] = json!({"higuma.io/service": "billing"});
+    let namespace = json!({"metadata": {"name": "shop", "annotations": {"higuma.io/allowed-services": "billing"}}});
+    let allowed =
+        Cluster { namespaces: table(&[namespace]), services: table(&[named]), ..cluster() };
+    let stored_in = |cluster: &Cluster| {
+        let proxy = cluster.proxy(&identity(), &key(), &snapshot([]), true).unwrap();
+        stored(&proxy.document, Owner::zone("east"))
+    };
+
+    assert!(cluster().has_withdrawn_name(&stored_in(&allowed)));
+    assert!(!cluster().has_withdrawn_name(&stored_in(&cluster())));
+    assert!(!allowed.has_withdrawn_name(&stored_in(&allowed)));
+    assert!(!Cluster::default().has_withdrawn_name(&stored_in(&allowed)));
 }

@@ -171,7 +171,7 @@ fn object_cannot_define_another_kind_or_name() {
 }
 
 #[test]
-fn omitted_service_keeps_its_resource_until_it_is_deleted() {
+fn omitted_or_rejected_service_keeps_its_resource_while_it_has_its_ip() {
     let zone = placement(Role::Standalone("east".into()), "");
     let mut cluster = cluster();
     let mut desired = Desired::default();
@@ -179,9 +179,21 @@ fn omitted_service_keeps_its_resource_until_it_is_deleted() {
     let document = desired.entries.values().next().unwrap().document.as_ref().unwrap();
     let state = snapshot([stored(document, zone.role.owner())]);
 
-    for (entry, expected) in [(Entry::Omitted, 0), (Entry::Absent, 1)] {
+    let omitted = |ip: &str| Entry::Omitted { cluster_ips: vec![ip.parse().unwrap()] };
+    let rejected = |ip: &str| {
+        let mut object = service();
+        object["spec"]["clusterIPs"] = json!([ip]);
+        Entry::Held(Retained::parse(serde_json::from_value(object).unwrap()).unwrap())
+    };
+    for (entry, expected) in [
+        (omitted("10.96.0.7"), 0),
+        (omitted("10.96.0.8"), 1),
+        (rejected("10.96.0.7"), 0),
+        (rejected("10.96.0.8"), 1),
+        (Entry::Absent, 1),
+    ] {
         assert!(cluster.services.set(("shop".into(), "api".into()), entry));
         desired.update(cluster.clone(), &state, &zone);
-        assert_eq!(desired.obsolete(&state, &zone, |_| false).len(), expected);
+        assert_eq!(desired.obsolete(&state, &zone, |_| true).len(), expected);
     }
 }

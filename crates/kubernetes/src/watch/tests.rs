@@ -4,14 +4,16 @@ use std::io;
 use std::sync::Mutex;
 
 use futures::stream;
+use higuma_serve::Json;
+use higuma_serve::axum::Router;
 use higuma_serve::axum::body::Body;
 use higuma_serve::axum::extract::State;
 use higuma_serve::axum::response::{IntoResponse as _, Response};
-use higuma_serve::axum::{Json, Router};
 use http::{StatusCode, Uri};
 use serde_json::json;
 
 use super::*;
+use crate::lenient::with_lossy_utf8;
 
 const RUN_TIME: Duration = Duration::from_secs(100);
 
@@ -83,18 +85,22 @@ fn reset_after(lifetime: Duration) -> Response {
     Response::new(Body::from_stream(reset))
 }
 
+fn watcher_for(router: Router) -> Watcher {
+    Watcher {
+        usage: Default::default(),
+        client: with_lossy_utf8(Client::new(router, "default")),
+        placement: Arc::new(Placement::new(Role::Global, "mesh-system".to_owned(), &[])),
+        cluster: watch::Sender::default(),
+    }
+}
+
 /// Watches namespaces for [`RUN_TIME`], and returns what the server saw.
 async fn watch_under(fault: Fault) -> ApiServer {
     let server =
         ApiServer { fault, uid: 1, fails_next_request: false, lists: 0, watches: Vec::new() };
     let server = Arc::new(Mutex::new(server));
     let router: Router = Router::new().fallback(respond).with_state(Arc::clone(&server));
-    let watcher = Watcher {
-        usage: Default::default(),
-        client: Client::new(router, "default"),
-        placement: Arc::new(Placement::new(Role::Global, "mesh-system".to_owned(), &[])),
-        cluster: watch::Sender::default(),
-    };
+    let watcher = watcher_for(router);
 
     let config = watcher::Config::default();
     let watch = watcher.watch(Type::core("Namespace"), "", config, |state| &mut state.namespaces);
@@ -135,4 +141,40 @@ async fn resets_backoff_after_stable_watch() {
     let interval = watch_under(Fault::Reset(STABLE_AFTER)).await.last_interval();
 
     assert!(interval < STABLE_AFTER + 2 * INITIAL_BACKOFF, "{interval:?}");
+}
+
+/// Returns an object that the API server can store, but serde_json rejects in several ways.
+fn unusual_object(name: &str) -> Vec<u8> {
+    let deep = "[".repeat(5000) + &"]".repeat(5000);
+    let fields = format!(
+        r#"[{{"time":"99999-01-01T00:00:00Z","fieldsV1":{{"f:\ud800?":1e999,"f:a":{deep}}}}}]"#
+    );
+    let metadata = format!(r#"{{"name":"{name}","resourceVersion":"8","managedFields":{fields}}}"#);
+    let object = format!(r#"{{"metadata":{metadata},"status":{deep}}}"#);
+    object.bytes().map(|byte| if byte == b'?' { 0xff } else { byte }).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn unusual_json_fails_no_list_or_watch() {
+    let respond = async |uri: Uri| {
+        let body = if uri.path().ends_with("/kube-system") {
+            br#"{"metadata":{"uid":"1"}}"#.to_vec()
+        } else if uri.query().is_some_and(|query| query.contains("watch=true")) {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            [br#"{"type":"ADDED","object":"#, &*unusual_object("wätched"), b"}\n"].concat()
+        } else {
+            [br#"{"metadata":{"resourceVersion":"7"},"items":["#, &*unusual_object("listed"), b"]}"]
+                .concat()
+        };
+        Body::from_stream(stream::iter(body).map(|byte| io::Result::Ok(vec![byte])))
+    };
+    let watcher = watcher_for(Router::new().fallback(respond));
+
+    let config = watcher::Config::default();
+    let watch = watcher.watch(Type::core("Namespace"), "", config, |state| &mut state.namespaces);
+    tokio::time::timeout(Duration::from_secs(5), watch).await.unwrap_err();
+
+    for name in ["listed", "wätched"] {
+        assert!(watcher.cluster.borrow().namespaces.get("", name).is_some(), "{name}");
+    }
 }

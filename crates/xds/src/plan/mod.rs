@@ -261,6 +261,7 @@ fn sidecar(world: &World, proxy: &Proxy, add_implicit: impl FnOnce(&mut Sidecar<
     let identity = mesh.spiffe_id(proxy.key.mesh(), &target);
     identity.and_then(Result::err).into_iter().for_each(|message| sidecar.report(message));
     sidecar.check_egress();
+    sidecar.check_constraints();
     sidecar.report_refused_policies(&target);
     sidecar.report_unwritable_logs(&target);
     let applications = sidecar.add_inbounds();
@@ -327,6 +328,18 @@ impl<'a> Sidecar<'a> {
 
     fn report(&mut self, message: String) {
         self.plan.problems.push(Problem::new(&self.proxy.key, message));
+    }
+
+    /// Reports a proxy that joined before its mesh excluded it. As in Kuma, it is not evicted.
+    fn check_constraints(&mut self) {
+        let constraints = self.mesh.spec.as_ref().and_then(|mesh| mesh.constraints.as_ref());
+        if constraints.is_some_and(|constraints| constraints.violation(self.dataplane).is_some()) {
+            let message = format!(
+                "its constraints exclude proxy {}, which joined earlier and still runs: stop it",
+                self.proxy.key.name()
+            );
+            self.plan.report(Problem::skipped(&Key::mesh_resource(&self.mesh_name), message));
+        }
     }
 
     /// Reports the policies that need a capability which the proxy's host refuses.

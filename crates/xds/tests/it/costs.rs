@@ -575,3 +575,12 @@ fn index_of_a_mesh_omits_what_a_zone_offers_in_others() {
         assert_eq!(advanced.is_ok(), fits, "{mesh}");
     }
 }
+
+#[test]
+fn constraints_are_not_in_effect_while_an_excluded_proxy_runs() {
+    for (service, expected) in [("web", vec!["default"]), ("other", Vec::new())] {
+        let restrictions = json!([{"tags": {"kuma.io/service": service}}]);
+        let mesh = json!({"type": "Mesh", "name": "default", "constraints": {"dataplaneProxy": {"restrictions": restrictions}}});
+        assert_eq!(skipped(&configure([mesh])), expected);
+    }
+}

@@ -1,0 +1,111 @@
+//! JSON requests and responses.
+//!
+//! axum's `json` feature enables `raw_value` of serde_json for the whole binary. An object with a reserved key is
+//! then replaced by parsing its value as JSON, with a new recursion limit. Any input could overflow the stack, and
+//! a stored document might not parse again.
+
+use axum::body::Bytes;
+use axum::extract::rejection::BytesRejection;
+use axum::extract::{FromRequest, Request};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+const MEDIA_TYPE: &str = "application/json";
+
+/// A JSON body, as an extractor or a response. Requests are subject to axum's `DefaultBodyLimit`.
+#[derive(Debug, Clone)]
+pub struct Json<T>(pub T);
+
+/// The reason a request's body was not extracted.
+#[derive(Debug, thiserror::Error)]
+pub enum JsonRejection {
+    #[error("expected the header Content-Type: {MEDIA_TYPE}")]
+    ContentType,
+    #[error("{}", .0.body_text())]
+    Body(#[from] BytesRejection),
+    #[error("invalid JSON body: {0}")]
+    Invalid(#[from] serde_path_to_error::Error<serde_json::Error>),
+    #[error("invalid JSON body: {0}")]
+    TrailingData(serde_json::Error),
+}
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
+    type Rejection = JsonRejection;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, JsonRejection> {
+        // A browser sends this type to another origin only after a preflight request.
+        if !is_json(request.headers()) {
+            return Err(JsonRejection::ContentType);
+        }
+
+        let body = Bytes::from_request(request, state).await?;
+        let mut parser = serde_json::Deserializer::from_slice(&body);
+        let value = serde_path_to_error::deserialize(&mut parser)?;
+        parser.end().map_err(JsonRejection::TrailingData)?;
+        Ok(Self(value))
+    }
+}
+
+fn is_json(headers: &HeaderMap) -> bool {
+    let Some(Ok(header)) = headers.get(CONTENT_TYPE).map(|value| value.to_str()) else {
+        return false;
+    };
+    let media_type = header.split(';').next().unwrap_or_default();
+    media_type.trim().eq_ignore_ascii_case(MEDIA_TYPE)
+}
+
+impl<T: Serialize> IntoResponse for Json<T> {
+    fn into_response(self) -> Response {
+        match serde_json::to_vec(&self.0) {
+            Ok(body) => ([(CONTENT_TYPE, MEDIA_TYPE)], body).into_response(),
+            Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+        }
+    }
+}
+
+impl IntoResponse for JsonRejection {
+    fn into_response(self) -> Response {
+        let status = match &self {
+            Self::ContentType => StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            Self::Body(rejection) => rejection.status(),
+            Self::Invalid(_) | Self::TrailingData(_) => StatusCode::BAD_REQUEST,
+        };
+        (status, self.to_string()).into_response()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    async fn extract(content_type: &str, body: &str) -> Result<Value, StatusCode> {
+        let request =
+            Request::post("/").header(CONTENT_TYPE, content_type).body(body.to_owned().into());
+        match Json::from_request(request.unwrap(), &()).await {
+            Ok(Json(value)) => Ok(value),
+            Err(rejection) => Err(rejection.into_response().status()),
+        }
+    }
+
+    /// Fails if any crate of the workspace enables `raw_value` or `arbitrary_precision`.
+    #[tokio::test]
+    async fn no_key_is_reserved() {
+        for key in ["$serde_json::private::RawValue", "$serde_json::private::Number"] {
+            let object = json!({key: "1"});
+            assert_eq!(extract(MEDIA_TYPE, &object.to_string()).await, Ok(object));
+        }
+    }
+
+    #[tokio::test]
+    async fn accepts_only_one_json_value() {
+        assert_eq!(extract("application/json; charset=utf-8", "1").await, Ok(json!(1)));
+        assert_eq!(extract("text/plain", "1").await, Err(StatusCode::UNSUPPORTED_MEDIA_TYPE));
+        assert_eq!(extract(MEDIA_TYPE, "1 2").await, Err(StatusCode::BAD_REQUEST));
+        assert_eq!(extract(MEDIA_TYPE, &"[".repeat(100_000)).await, Err(StatusCode::BAD_REQUEST));
+    }
+}
