@@ -306,6 +306,24 @@ pub(crate) struct Manifest {
 /// The annotation that confirms that a Mesh may turn off its mTLS.
 pub(crate) const DISABLE_MTLS: &str = "higuma.io/disable-mtls";
 
+/// Returns null for more than a control plane writes. A tenant may be able to write the status too, and no quota
+/// counts it.
+fn bounded_conditions(conditions: &Value) -> Value {
+    const MAX_CONDITIONS: usize = 2;
+    const MAX_FIELDS: usize = 6;
+    const MAX_BYTES: usize = 32 << 10;
+
+    let is_flat = |condition: &Value| {
+        let Some(fields) = condition.as_object() else { return false };
+        fields.len() <= MAX_FIELDS
+            && fields.values().all(|field| !field.is_array() && !field.is_object())
+    };
+    let fits = (1..=MAX_CONDITIONS).contains(&items(conditions).len())
+        && items(conditions).iter().all(is_flat)
+        && conditions.to_string().len() <= MAX_BYTES;
+    if fits { conditions.clone() } else { Value::Null }
+}
+
 impl Retained for Manifest {
     fn cost(&self) -> Option<Cost> {
         Some(Cost { metric: Metric::Policies, amount: self.value.to_string().len() as u64 })
@@ -324,8 +342,8 @@ impl Retained for Manifest {
     }
 
     fn parse(DynamicObject { metadata, mut data, .. }: DynamicObject) -> Option<Self> {
-        let conditions =
-            data.as_object_mut()?.remove("status").unwrap_or_default()["conditions"].clone();
+        let status = data.as_object_mut()?.remove("status").unwrap_or_default();
+        let conditions = bounded_conditions(&status["conditions"]);
         let confirmed = metadata.annotations.unwrap_or_default().remove(DISABLE_MTLS);
         data["metadata"] = serde_json::json!({
             "name": metadata.name,

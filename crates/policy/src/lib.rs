@@ -44,6 +44,7 @@ pub use evaluate::{
 pub use kind::{ParsedSpec, PolicyKind, SpecSource};
 pub use policy::{BackendName, Metadata, Origin, Policy, PolicyName};
 pub use role::{NAMESPACE_LABEL, PolicyRole, ROLE_LABEL, RoleError, SYSTEM_NAMESPACES};
+pub use schema::regex::is_valid_regex;
 pub use selector::TagSelector;
 pub use tags::{Tags, subset_tags};
 pub use target::{Inbound, Labels, Proxy};

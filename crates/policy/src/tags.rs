@@ -26,6 +26,11 @@ impl Tags {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
+
+    /// Returns whether all keys and values [have the syntax of names](has_name_syntax).
+    pub fn is_well_formed(&self) -> bool {
+        self.iter().all(|(key, value)| has_name_syntax(key) && has_name_syntax(value))
+    }
 }
 
 /// Returns `tags` without the service tag.
@@ -50,6 +55,12 @@ const MAX_TAG_BYTES: usize = 255;
 /// Maximum number of tags per proxy or selector. A zone ingress has a filter chain for each.
 const MAX_TAGS: usize = 64;
 
+/// Returns whether `text` has only letters, digits and `. - _ : /`. SNIs and the names of Envoy's resources use
+/// other characters as delimiters.
+pub fn has_name_syntax(text: &str) -> bool {
+    text.bytes().all(|c| c.is_ascii_alphanumeric() || b".-_:/".contains(&c))
+}
+
 /// Checks the number and syntax of tags.
 pub fn check(tags: &Tags, context: TagContext, at: &str, violations: &mut Violations) {
     let common = |c: u8| c.is_ascii_alphanumeric() || b".-_:".contains(&c);
@@ -68,13 +79,13 @@ pub fn check(tags: &Tags, context: TagContext, at: &str, violations: &mut Violat
         }
         if key.is_empty() {
             violations.add(&field, "tag name cannot be empty");
-        } else if !key.bytes().all(|c| common(c) || c == b'/') {
+        } else if !has_name_syntax(key) {
             violations.add(&field, "tag name may contain only letters, digits and . - _ : /");
         }
         let selector = context == TagContext::Selector;
         if value.is_empty() {
             violations.add(&field, "tag value cannot be empty");
-        } else if selector && value != "*" && !value.bytes().all(|c| common(c) || c == b'/') {
+        } else if selector && value != "*" && !has_name_syntax(value) {
             let reason = "tag value must be * or contain only letters, digits and . - _ : /";
             violations.add(&field, reason);
         } else if !selector && !value.bytes().all(common) {

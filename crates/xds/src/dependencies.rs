@@ -1,5 +1,5 @@
 //! Dependency tracking for proxy configurations, and the fast paths for changes that affect only
-//! the inbounds, or the endpoints or routes of some services.
+//! the permissions, or the endpoints or routes of some services.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,8 +32,8 @@ pub struct PlanState {
     _ingress_clusters: Box<[Shared<ClusterPlan>]>,
     _discarded: Box<[Arc<Discarded>]>,
     _hostnames: Box<[Shared<HostnamePlan>]>,
-    whole: Option<Arc<WholeProxy>>,
-    inbound_layout: Option<InboundLayout>,
+    pub(crate) whole: Option<Arc<WholeProxy>>,
+    pub(crate) inbounds: Box<[InboundLayout]>,
     pub(crate) patched: Box<[Patched]>,
     /// See [`ProxyPlan::rejected`].
     pub(crate) rejected: BTreeSet<Arc<str>>,
@@ -54,7 +54,7 @@ impl Dependencies {
             _discarded: plan.discarded.as_slice().into(),
             _hostnames: plan.hostnames.as_slice().into(),
             whole: plan.whole.clone(),
-            inbound_layout: plan.inbound_layout.clone(),
+            inbounds: plan.inbounds.as_slice().into(),
             patched: Box::default(),
             rejected: plan.rejected.clone(),
             exceeds_quota: plan.exceeds_quota,
@@ -150,20 +150,39 @@ impl World {
         Some(envoy::routes_and_filters(&plan).collect())
     }
 
-    /// Returns the listeners, routes and filters of a sidecar's inbounds, in time that does not depend on its
-    /// outbounds. Returns none if they no longer fit into the configuration with this `state`.
-    pub fn inbounds(&self, proxy: &Proxy, state: &PlanState) -> Vec<ResourceUpdate> {
-        let Some(mut plan) = plan::plan_inbounds(self, proxy) else { return Vec::new() };
-        let [old, new] = [&state.whole, &plan.whole].map(|whole| Some(&whole.as_ref()?.settings));
-        if old != new || state.inbound_layout != plan.inbound_layout {
-            return Vec::new();
-        }
+    /// Returns the current endpoints for the configuration with this `state`, which may be outdated.
+    pub fn all_endpoints(&self, proxy: &Proxy, state: &PlanState) -> Vec<ResourceUpdate> {
+        let Some(mesh) = self.mesh(proxy.key.mesh()) else { return Vec::new() };
+        let Some(dataplane) = mesh.dataplanes.get(&proxy.key) else { return Vec::new() };
 
+        let mut updates = Vec::new();
+        for BoundOutbound { outbound, .. } in &state.outbounds {
+            for (to, cluster) in outbound.clusters.iter().filter(|(_, cluster)| cluster.uses_eds())
+            {
+                higuma_meter::checkpoint();
+                let Some(service) = mesh.service(&to.service) else { continue };
+
+                let may_be_charged = state.needs_replan && !service.shares_subset(&to.tags);
+                if !may_be_charged && outbound.can_reach(mesh, service) {
+                    let endpoints = service
+                        .subset(&to.tags)
+                        .endpoints_for(service, cluster.preference(dataplane));
+                    updates.push((ResourceType::Endpoints, envoy::endpoints(&endpoints)));
+                }
+            }
+        }
+        updates
+    }
+
+    /// Returns the resources that enforce the current permissions in the configuration with this `state`: its
+    /// inbounds, and the clusters of denied external services. It evaluates no outbound policy.
+    pub fn permissions(&self, proxy: &Proxy, state: &PlanState) -> Vec<ResourceUpdate> {
+        let Some(mut plan) = plan::plan_permissions(self, proxy, state) else { return Vec::new() };
         let mut config = envoy::config(&plan, &[]);
         patch::apply(self.quotas(), proxy, &mut plan, &mut config);
 
         let mut updates = Vec::new();
-        for kind in [ResourceType::Route, ResourceType::Filter, ResourceType::Listener] {
+        for kind in ResourceType::ALL {
             for resource in std::mem::take(config.resources_mut(kind)) {
                 updates.push((kind, resource));
             }

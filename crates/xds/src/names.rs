@@ -30,10 +30,15 @@ const CLUSTER_HASH_BYTES: usize = 16;
 /// never collides with another cluster.
 const SEPARATOR: char = '|';
 
+/// The clusters of a sidecar that keep Kuma's names, which are also valid service names, start with these.
+const RESERVED_PREFIXES: [&str; 5] =
+    ["direct_access:", "inbound:", "meshpassthrough:", "metrics:", "outbound:"];
+
 /// Returns a service's cluster name: the service name as in Kuma, plus a hash of `tags` if there
-/// are any. `tags` excludes the service tag.
+/// are any or the name is reserved. `tags` excludes the service tag.
 pub(crate) fn cluster(service: &str, tags: &Tags) -> String {
-    if tags.is_empty() {
+    let is_reserved = RESERVED_PREFIXES.iter().any(|prefix| service.starts_with(prefix));
+    if tags.is_empty() && !is_reserved {
         return service.to_owned();
     }
     let mut hash = Sha256::new();

@@ -53,9 +53,6 @@ const CREDENTIAL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// What an update of endpoints may take on one of the runtime's workers.
 const INLINE_UPDATE: Limits = Limits { memory: 8 << 20, cpu_time: Duration::from_millis(20) };
 
-/// How long a change of the inbounds waits for the rest of the configuration.
-const MAX_INBOUND_DELAY: Duration = Duration::from_secs(1);
-
 /// Registration state of a stream's proxy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Registration {
@@ -80,8 +77,8 @@ pub(crate) struct ProxyStream {
     queued: Option<QueuedPlan>,
     /// Whether a change may have made the queued plan's reduction unnecessary.
     is_reduction_outdated: bool,
-    /// When to send the inbounds alone, if they may have changed.
-    inbounds_deadline: Option<Instant>,
+    /// When to send permissions and endpoints alone, unless a plan has included them.
+    urgent_deadline: Option<Instant>,
     /// Whether the latest configuration was withheld, so that `plan` is outdated.
     is_over_quota: bool,
     /// Time of the oldest unacknowledged change.
@@ -168,7 +165,7 @@ impl ProxyStream {
             plan: PlanState::default(),
             queued: None,
             is_reduction_outdated: false,
-            inbounds_deadline: None,
+            urgent_deadline: None,
             is_over_quota: false,
             unacked_since: None,
             unconfirmed_ticks: 0,
@@ -201,8 +198,8 @@ impl ProxyStream {
                 return Some(Ok(response));
             }
 
-            let inbounds_timer =
-                OptionFuture::from(self.inbounds_deadline.map(tokio::time::sleep_until));
+            let urgent_timer =
+                OptionFuture::from(self.urgent_deadline.map(tokio::time::sleep_until));
             tokio::select! {
                 () = self.zone.stop.cancelled() => {
                     return Some(Err(shutting_down()));
@@ -229,7 +226,7 @@ impl ProxyStream {
                     }
                 }
                 turn = quota::next_turn(&mut self.queued) => self.run_plan(&turn),
-                Some(()) = inbounds_timer => self.send_inbounds().await,
+                Some(()) = urgent_timer => self.send_urgent_updates().await,
                 query = self.agent.next_query() => return Some(Ok(query)),
                 _ = self.credential_timer.tick() => {
                     if let Err(status) = self.reauthenticate() {
@@ -306,9 +303,6 @@ impl ProxyStream {
     /// Processes pending changes.
     async fn handle_work(&mut self, work: &Work) {
         self.unacked_since = self.unacked_since.or(work.since);
-        if work.plan {
-            self.inbounds_deadline.get_or_insert_with(|| Instant::now() + MAX_INBOUND_DELAY);
-        }
         if work.plan || self.queued.is_some() || self.is_over_quota || !self.is_active() {
             return self.request_plan();
         }
@@ -374,7 +368,7 @@ impl ProxyStream {
             });
         }
         self.is_over_quota = false;
-        self.inbounds_deadline = None;
+        self.urgent_deadline = None;
 
         self.skipped =
             skipped::describe(&self.zone.role, &view.snapshot, &configured.problems).into();

@@ -134,7 +134,7 @@ async fn unfinished_bodies_are_rejected_before_they_are_buffered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn denial_reaches_a_proxy_whose_outbounds_do_not_fit() {
+async fn denial_and_endpoints_reach_a_proxy_whose_outbounds_do_not_fit() {
     let zone = Zone::start_with(tempfile::tempdir().unwrap(), Vec::new(), |args| {
         args.quota.push("mesh.planning=192KiB".parse().unwrap());
     });
@@ -161,12 +161,20 @@ async fn denial_reaches_a_proxy_whose_outbounds_do_not_fit() {
     };
 
     deny("nobody").await;
+    let instance = |number| {
+        let mut api = proxy("api", number);
+        api["networking"]["address"] = format!("10.0.1.{number}").into();
+        api
+    };
+    let _first = zone.connect("c", &instance(2)).await.unwrap();
     let mut web = proxy("web", 0);
     web["networking"]["address"] = "10.0.0.1".into();
     web["networking"]["transparentProxying"] =
         json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
     let mut envoy = zone.connect("a", &web).await.unwrap();
     wait_for(&mut envoy.resources, "the first rules", TIMEOUT, mentions("nobody")).await.unwrap();
+
+    wait_for(&mut envoy.resources, "an endpoint", TIMEOUT, mentions("10.0.1.2")).await.unwrap();
 
     let mut wide = proxy("evil", 1);
     let inbound = |port| json!({"port": port, "servicePort": 8080, "tags": {"kuma.io/service": format!("s{port}")}});
@@ -176,6 +184,9 @@ async fn denial_reaches_a_proxy_whose_outbounds_do_not_fit() {
     let status = async || zone.rest("/_progress").await.to_string();
     let is_frozen = |status: &String| status.matches("new configuration is rejected").count() >= 2;
     poll_until("the rejection of both plans", TIMEOUT, status, is_frozen).await.unwrap();
+
+    let _second = zone.connect("d", &instance(3)).await.unwrap();
+    wait_for(&mut envoy.resources, "a new endpoint", TIMEOUT, mentions("10.0.1.3")).await.unwrap();
 
     deny("intruder").await;
     wait_for(&mut envoy.resources, "the denial", TIMEOUT, mentions("intruder")).await.unwrap();

@@ -99,7 +99,13 @@ async fn purges_log_by_size() {
     let retention = Retention { bytes: 40_000, min_free_bytes: 0, ..defaults };
     let env = TestCluster::new(1).with_retention(retention);
     let store = env.open(1).await.unwrap();
-    write_all(&store, 0..150).await;
+
+    // A purge needs two snapshots, and a late one could otherwise include all entries.
+    write_all(&store, 0..50).await;
+    let snapshots = async || env.snapshots(1).len();
+    poll_until("a snapshot", TIMEOUT, snapshots, |count| *count > 0).await.unwrap();
+
+    write_all(&store, 50..150).await;
     assert!(150 < defaults.keep, "the entry limit alone would not purge");
     wait_for_purge(&store, 30).await;
     store.shutdown().await;

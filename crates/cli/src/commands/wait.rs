@@ -216,7 +216,7 @@ async fn poll_until_settled(
     let mut statuses = last_seen.ok_or_else(|| unconfirmed(version, &last_error))?;
     let elapsed = started.elapsed();
 
-    if target == WaitTarget::Proxies {
+    if target == WaitTarget::Proxies && statuses.iter().all(ZoneStatus::is_settled) {
         let notices = tokio::time::timeout_at(started + timeout, fetch_notices(client)).await;
         if let Ok(Some(notices)) = notices {
             tracker.add_rejected(&notices, &mut statuses);

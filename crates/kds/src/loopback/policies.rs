@@ -86,10 +86,13 @@ fn global_rejects_forged_policies() {
     let producer = edited(|p| drop(p.labels.insert(labels::POLICY_ROLE.into(), "producer".into())));
     let huge = edited(|p| drop(p.labels.insert("a".into(), "x".repeat(1_200_000))));
     let invalid = edited(|p| p.spec = Spec::Json(r#"{"to": 1}"#.into()));
+    let odd_name =
+        policy("west", r#"{"kind": "MeshService", "name": "application|10.0.0.1:80|http"}"#);
     let global = edited(|p| p.owner = Owner::Global);
     for (encoding, policy, reason) in [
         (up(), producer, "a producer policy may only"),
         (up(), huge, "exceeds"),
+        (up(), odd_name, "may contain only letters"),
         (up(), invalid, "invalid MeshTimeout spec"),
         // The names of another zone's policy, of a global policy, and of a global policy's copy.
         (Direction::ToGlobal("east".into()), policy("east", SERVICE), "is not a name of zone west"),
@@ -121,11 +124,15 @@ fn global_rejects_forged_ingresses() {
     assert_eq!(receive("west", &up(), &ingress("west")).rejected, []);
     let spec = serde_json::json!({"availableServices": [{"tags": {"a": "x".repeat(60_000)}}]});
     let with_long_tag = Resource { spec: Spec::Json(spec.to_string().into()), ..ingress("west") };
+    let spec =
+        serde_json::json!({"availableServices": [{"tags": {"kuma.io/service": "external|x"}}]});
+    let with_delimiter = Resource { spec: Spec::Json(spec.to_string().into()), ..ingress("west") };
 
     for (encoding, ingress, reason) in [
         (up(), with_labels(ingress("west"), 1, 1_900_000), "exceeds"),
         (up(), with_labels(ingress("west"), 150_000, 0), "exceeds"),
         (up(), with_labels(ingress("west"), 5_000, 0), "labels: at most"),
+        (up(), with_delimiter, "may contain only letters"),
         (up(), with_long_tag, "tags of at most"),
         // The names that another zone's ingress has at the global, and in its own zone.
         (Direction::ToGlobal("east".into()), ingress("east"), "is not a name of zone west"),

@@ -3,11 +3,13 @@
 //! The zone is authenticated but not trusted. The receiver derives everything that determines where a
 //! resource takes effect, and rejects what the zone's own admission would not have produced.
 
+use higuma_policy::SpecSource;
+use higuma_policy::tags::has_name_syntax;
 use serde_json::Value;
 
 use super::{MAX_RESOURCE_BYTES, join_violations};
 use crate::policy_scope::{self, zone_copy_key};
-use crate::schema::{Source, canonicalize};
+use crate::schema::{Source, canonicalize, parse_typed};
 use crate::spec::{Inbound, ZONE_TAG, Zone};
 use crate::validate::MAX_LABELS;
 use crate::{Audience, Key, Kind, Owner, Resource, Spec, SyncScope, Timestamp, Violation, labels};
@@ -20,6 +22,7 @@ const COMPUTED_LABELS: usize = 32;
 /// The limits of validation, with room for computed tags. Other zones copy tags for each port of a service.
 const MAX_TAGS: usize = 80;
 const MAX_TAG_BYTES: usize = 255;
+const NAME_SYNTAX: &str = "may contain only letters, digits and . - _ : /";
 
 /// An authenticated zone, as the source of resources.
 #[derive(Debug, Clone, Copy)]
@@ -36,7 +39,7 @@ impl SendingZone<'_> {
     /// batch. The caller must also [charge](crate::Ledger::charge) it to the zone.
     ///
     /// # Errors
-    /// Fails if the resource is too large, is in a mesh that the zone may not serve, has a name that
+    /// Fails if the resource is invalid or too large, is in a mesh that the zone may not serve, has a name that
     /// is not derived from the zone's, or is a policy that reaches beyond its role.
     pub fn admit(
         &self,
@@ -50,6 +53,9 @@ impl SendingZone<'_> {
         check_size(&resource)?;
         if resource.is_zone_policy() {
             policy_scope::check_reach(resource.key.kind(), &resource.labels, &resource.spec)?;
+        }
+        if resource.audience != Audience::None {
+            check_forwarded(&resource)?;
         }
 
         // Of several matching resources the oldest wins, so a zone must not be able to backdate one.
@@ -81,6 +87,25 @@ impl SendingZone<'_> {
             return Err(Violation::new("name", format!("is not a name of zone {}", self.name)));
         }
         Ok(())
+    }
+}
+
+/// Validates a policy or a service for other zones as strictly as a user's. They read it leniently.
+fn check_forwarded(resource: &Resource) -> Result<(), Violation> {
+    let kind = resource.key.kind();
+    if !kind.info().has_envelope() {
+        return Ok(());
+    }
+
+    if !resource.labels.iter().all(|(key, value)| has_name_syntax(key) && has_name_syntax(value)) {
+        return Err(Violation::new("labels", NAME_SYNTAX));
+    }
+
+    let spec = policy_scope::to_value(&resource.spec);
+    let parsed = spec.as_object().and_then(|fields| parse_typed(kind, fields, SpecSource::User));
+    match parsed.and_then(|parsed| parsed.violations.into_iter().next()) {
+        Some(violation) => Err(violation),
+        None => Ok(()),
     }
 }
 
@@ -164,6 +189,9 @@ fn with_zone(kind: Kind, spec: &Spec, zone: &str) -> Result<Spec, Violation> {
 fn check_tags(tagged: &Value) -> Result<(), Violation> {
     let Some(tags) = tagged["tags"].as_object() else { return Ok(()) };
     let mut texts = tags.keys().map(String::as_str).chain(tags.values().filter_map(Value::as_str));
+    if !texts.clone().all(has_name_syntax) {
+        return Err(Violation::new("tags", NAME_SYNTAX));
+    }
     if tags.len() > MAX_TAGS || texts.any(|text| text.len() > MAX_TAG_BYTES) {
         let reason = format!("expected up to {MAX_TAGS} tags of at most {MAX_TAG_BYTES} bytes");
         return Err(Violation::new("tags", reason));

@@ -11,7 +11,6 @@ use crate::violation::path;
 
 /// Maximum number of applications that one proxy scrapes.
 const MAX_APPLICATIONS: usize = 16;
-const MAX_REGEX_BYTES: usize = 1024;
 /// Maximum length of a path or an application name.
 const MAX_TEXT_BYTES: usize = 256;
 
@@ -77,7 +76,7 @@ fn check_prometheus(conf: &Prometheus, proxy_address: &str, at: &str, report: &m
         let at = path::field(at, "envoy");
         reject_unknown(&envoy.unknown, &at, report);
         let filter = &envoy.filter_regex;
-        if filter.len() > MAX_REGEX_BYTES || !is_re2(filter) {
+        if !filter.is_empty() && !higuma_policy::is_valid_regex(filter) {
             report
                 .reject(path::field(&at, "filterRegex"), "must be a valid RE2 regular expression");
         }
@@ -115,17 +114,6 @@ fn check_application(app: &ApplicationMetrics, proxy_address: &str, at: &str, re
         let reason = "must be a loopback address or, in a Dataplane, the proxy's own address";
         report.reject(path::field(at, "address"), reason);
     }
-}
-
-/// Returns whether Envoy accepts the pattern. Unlike the `regex` crate, RE2 lacks character class
-/// operations and flags such as `x`.
-fn is_re2(text: &str) -> bool {
-    let flags =
-        regex::Regex::new(r"\(\?([a-zA-Z-]+)[:)]").expect("invariant: the pattern is valid");
-    let known = |flags: regex::Captures<'_>| flags[1].chars().all(|flag| "imsU-".contains(flag));
-    let is_portable =
-        !["&&", "--", "~~", "\\<", "\\>", "\\b{"].iter().any(|syntax| text.contains(syntax));
-    is_portable && flags.captures_iter(text).all(known) && regex::Regex::new(text).is_ok()
 }
 
 /// Checks for an absolute URL path.

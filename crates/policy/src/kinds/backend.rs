@@ -9,7 +9,7 @@ use crate::evaluate::Apply;
 use crate::plan::Backend;
 use crate::policy::{BackendName, References};
 use crate::services::ServiceRef;
-use crate::tags::{Tags, subset_tags};
+use crate::tags::{Tags, has_name_syntax, subset_tags};
 use crate::target::TargetKind;
 use crate::violation::Field;
 
@@ -82,7 +82,15 @@ impl BackendRef {
     /// # Errors
     /// Returns the reference if no resource matches it.
     pub(super) fn destination(&self, field: &str, cx: &Apply<'_>) -> Result<Destination, String> {
-        let Some(reference) = self.to_service_ref() else { return Ok(self.by_tags()) };
+        let Some(reference) = self.to_service_ref() else {
+            // An earlier version may have stored any name, such as that of a client's own application.
+            let destination = self.by_tags();
+            if !has_name_syntax(&destination.service) || !destination.tags.is_well_formed() {
+                return Err(format!("service {:?}", destination.to_string()));
+            }
+            return Ok(destination);
+        };
+
         let service = cx.resolve(field, reference.clone()).ok_or_else(|| reference.to_string())?;
         Ok(Destination { service, tags: Tags::new() })
     }

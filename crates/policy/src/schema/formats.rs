@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::{log_format, regex};
 use crate::duration::{GoDuration, parse_go};
 use crate::kind::SpecSource;
+use crate::tags::has_name_syntax;
 use crate::violation::excerpt;
 
 /// Envoy allows 16 KiB, and escaping can double a value's length.
@@ -51,10 +52,9 @@ pub(super) fn check(schema: &Value, text: &str, source: SpecSource) -> Result<St
             ensure(host_port(text, Some(1)).is_some(), "must be HOST or HOST:PORT, with no scheme")
         }
         // A denial that uses an impossible name would never match.
-        "name" if source == SpecSource::User => ensure(
-            text.bytes().all(|c| c.is_ascii_alphanumeric() || b".-_:/".contains(&c)),
-            "may contain only letters, digits and . - _ : /",
-        ),
+        "name" if source == SpecSource::User => {
+            ensure(has_name_syntax(text), "may contain only letters, digits and . - _ : /")
+        }
         "url" => ensure(url(text).is_some(), "must be an http or https URL without a query"),
         "host" => ensure(
             is_hostname(text) || text.parse::<IpAddr>().is_ok(),

@@ -1,5 +1,7 @@
 //! Validation of regular expressions for Envoy, which uses RE2. Only the syntax that RE2 and the
 //! `regex` crate have in common is accepted. Envoy runs RE2 on bytes, not on code points.
+//!
+//! Patterns are only parsed. Translating one can take seconds, because it folds the case of Unicode classes.
 
 use regex_syntax::ast::parse::ParserBuilder;
 use regex_syntax::ast::{
@@ -7,7 +9,6 @@ use regex_syntax::ast::{
     FlagsItemKind, GroupKind, Literal, LiteralKind, RepetitionKind, RepetitionRange,
 };
 use regex_syntax::ast::{HexLiteralKind, Span};
-use regex_syntax::hir::translate::Translator;
 use serde_json::Value;
 
 const MAX_BYTES: usize = 1024;
@@ -23,6 +24,11 @@ const CATEGORIES: &str = "C Cc Cf Co L Ll Lm Lo Lt Lu M Mc Me Mn N Nd Nl No P Pc
 /// The part of a pattern that RE2 does not support.
 type Unsupported = Span;
 
+/// Returns whether Envoy accepts a pattern of 1 to 1,024 bytes, in time linear in its length.
+pub fn is_valid_regex(pattern: &str) -> bool {
+    check(pattern).is_ok()
+}
+
 pub(crate) fn check(pattern: &str) -> Result<(), String> {
     if pattern.is_empty() || pattern.len() > MAX_BYTES {
         return Err(format!("must be a regular expression of 1 to {MAX_BYTES} bytes"));
@@ -36,8 +42,7 @@ pub(crate) fn check(pattern: &str) -> Result<(), String> {
     if size > MAX_PROGRAM_SIZE {
         return Err("is too complex for Envoy: use fewer or smaller repetitions".to_owned());
     }
-    let translated = Translator::new().translate(pattern, &ast);
-    translated.map(drop).map_err(|error| invalid(error.kind().to_string()))
+    Ok(())
 }
 
 /// Estimates Envoy's memory for the compiled `RegularExpression` matches within a configuration.
@@ -177,12 +182,32 @@ fn member_size(literal: &Literal) -> Result<u64, Unsupported> {
 
 /// Returns the number of capture groups in a valid pattern.
 pub(crate) fn groups(pattern: &str) -> usize {
-    regex_syntax::parse(pattern).map_or(0, |hir| hir.properties().explicit_captures_len())
+    fn count(ast: &Ast) -> usize {
+        match ast {
+            Ast::Group(group) => usize::from(group.is_capturing()) + count(&group.ast),
+            Ast::Repetition(repetition) => count(&repetition.ast),
+            Ast::Alternation(alternation) => alternation.asts.iter().map(count).sum(),
+            Ast::Concat(concat) => concat.asts.iter().map(count).sum(),
+            _ => 0,
+        }
+    }
+
+    ParserBuilder::new().nest_limit(MAX_DEPTH).build().parse(pattern).map_or(0, |ast| count(&ast))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Translating these would take over an hour.
+    #[test]
+    fn does_not_fold_case() {
+        let pattern = format!("(?i)(a|(b))+(?:c){}", r"[\S]".repeat(250));
+        for _ in 0..1000 {
+            assert_eq!(check(&pattern), Ok(()));
+            assert_eq!(groups(&pattern), 2);
+        }
+    }
 
     #[test]
     fn rejects_what_re2_rejects() {

@@ -13,7 +13,9 @@ use higuma_meter::Steps;
 use higuma_model::spec::Tags;
 use higuma_model::{Key, Kind, Metric, QuotaScope, quota_remedy};
 use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
-use higuma_policy::plan::{Access, ClusterSettings, HealthCheck, TlsParams, UNDELIVERED_HEADER};
+use higuma_policy::plan::{
+    Access, ClusterSettings, HealthCheck, HealthProbe, TlsParams, UNDELIVERED_HEADER,
+};
 use higuma_policy::services::{Origination, Pem};
 use higuma_policy::{
     Context, Labels, Policy, PolicyRole, Report, Selection, Selector, Severity, subset_tags,
@@ -39,6 +41,8 @@ const MATCHER_BYTES: u64 = 1 << 10;
 /// What one health check per second is charged as. Envoy runs those of all meshes on one thread.
 const HEALTH_CHECK_BYTES: u64 = 256 << 10;
 const OUTLIER_SWEEP_BYTES: u64 = 1 << 10;
+/// What a server can make Envoy hold while a TCP health check waits for its expected response.
+const RECEIVE_BUFFER_BYTES: u64 = 1 << 20;
 
 /// What each byte of a cluster with a health check is charged as. By default, a mesh's fit in one response,
 /// so the other meshes wait for only one round of checks.
@@ -418,6 +422,9 @@ fn external_bytes(cluster: &ClusterPlan, access: &Access) -> u64 {
     let mut server_bytes = SERVER_BYTES;
     if let Some(check) = &cluster.health_check {
         server_bytes += per_second(HEALTH_CHECK_BYTES, check.interval.min(check.idle_interval));
+        if matches!(&check.probe, HealthProbe::Tcp { receive, .. } if !receive.is_empty()) {
+            server_bytes += RECEIVE_BUFFER_BYTES;
+        }
     }
     if let Some(outliers) = &cluster.outliers {
         server_bytes += per_second(OUTLIER_SWEEP_BYTES, outliers.interval);

@@ -9,7 +9,7 @@ use higuma_policy::plan::{Access, ClusterSettings, Limit, RETRY_POLICY_HEADER, T
 use higuma_policy::services::{ExternalEndpoint, Origination, Pem};
 use higuma_policy::{Destination, Protocol};
 
-use super::{ClusterPlan, Discovery, HttpPool, Sidecar, UpstreamTls};
+use super::{ClusterPlan, Discovery, HttpPool, Outbound, Sidecar, UpstreamTls};
 use crate::names;
 use crate::proxy::{HostPolicy, Problem, Proxy};
 use crate::world::{External, MeshSettings};
@@ -200,6 +200,18 @@ impl Sidecar<'_> {
             cluster.stat_name = names::port_stat(&self.mesh_name, port);
         }
         cluster
+    }
+
+    /// Adds a cluster without servers for each external service of `outbound` that the proxy may not call.
+    pub(super) fn add_denied_clusters(&mut self, outbound: &Outbound) {
+        for (destination, _) in outbound.clusters.iter().filter(|(_, cluster)| !cluster.uses_eds())
+        {
+            let mut used = ExternalUse::default();
+            let cluster = self.cluster(destination, &ClusterSettings::OUTBOUND, &mut used);
+            if used.is_direct() && used.servers.is_empty() {
+                self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
+            }
+        }
     }
 
     /// Reports that the mesh needs an egress, if the zone has none.

@@ -21,7 +21,7 @@ use crate::proxy::Problem;
 const PROXY_REQUEST_HEADERS: &[&str] = &[TAGS_HEADER, RETRY_POLICY_HEADER];
 
 /// A local server that a listener forwards to.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Application {
     pub(super) address: Address,
     pub(super) protocol: Protocol,
@@ -43,6 +43,16 @@ pub(super) fn route_to(cluster: Arc<str>) -> RoutePlan {
     route
 }
 
+/// What decides which resources an inbound has, and whose calls they carry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct InboundLayout {
+    address: Address,
+    service: Arc<str>,
+    application: Application,
+    accepts_mtls: bool,
+    uses_ecds: bool,
+}
+
 /// An inbound whose addresses are known.
 pub(super) struct BoundInbound<'a> {
     /// The position among the inbounds that policies select. Without one, all of the mesh may call it.
@@ -57,8 +67,11 @@ pub(super) struct BoundInbound<'a> {
 }
 
 impl Sidecar<'_> {
-    /// Adds the Dataplane's inbounds and returns their applications.
-    pub(super) fn add_inbounds(&mut self) -> Vec<Application> {
+    /// Adds those of the Dataplane's inbounds that are included, and returns their applications.
+    pub(super) fn add_inbounds(
+        &mut self,
+        is_included: impl Fn(&InboundLayout) -> bool,
+    ) -> Vec<Application> {
         let (networking, mut applications) = (&self.dataplane.networking, Vec::new());
         for (index, inbound) in networking.inbound.iter().enumerate() {
             if networking.inbound[..index].iter().any(|other| inbound.is_alias_of(other)) {
@@ -75,6 +88,19 @@ impl Sidecar<'_> {
                     continue;
                 }
             };
+
+            let layout = InboundLayout {
+                address,
+                service: inbound.service().into(),
+                application,
+                accepts_mtls: self.mesh.mtls.takes_tls,
+                uses_ecds: self.uses_ecds(),
+            };
+            if !is_included(&layout) {
+                continue;
+            }
+            self.plan.inbounds.push(layout);
+
             self.tag_listener(address, || inbound.tags.clone());
             let (index, service, route) = (Some(index), inbound.service(), application.route());
             let inbound =

@@ -26,13 +26,14 @@ mod whole;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use higuma_model::spec::{Dataplane, MtlsProgress};
+use higuma_model::spec::Dataplane;
 use higuma_model::{Capability, Key, Kind};
 use higuma_policy::plan::Tracing;
 use higuma_policy::{Context, Note, PolicyName, Selector, Severity, Tags};
 
 pub(crate) use cluster::{ClusterPlan, Discovery, HttpPool, UpstreamTls};
 pub(crate) use external::{PRIVATE_HEADERS, Server};
+pub(crate) use inbound::InboundLayout;
 pub(crate) use inspect::effective_bytes;
 pub use inspect::{InboundInspection, Inspection, OutboundInspection};
 pub(crate) use logs::log_size;
@@ -44,6 +45,7 @@ pub(crate) use resources::{
 pub(crate) use whole::WholeProxy;
 
 use crate::cache::{Shared, Slot, WeakSet};
+use crate::dependencies::PlanState;
 use crate::footprint::AccountTotal;
 use crate::proxy::{Impact, Problem, Proxy, ProxyKind};
 use crate::world::{Endpoints, MeshWorld, Subset, World};
@@ -88,7 +90,7 @@ pub(crate) struct ProxyPlan {
     pub(crate) lookups: Vec<Arc<str>>,
     /// The settings of a whole sidecar.
     pub(crate) whole: Option<Arc<WholeProxy>>,
-    pub(crate) inbound_layout: Option<InboundLayout>,
+    pub(crate) inbounds: Vec<InboundLayout>,
     /// For patches, the tags of each inbound and outbound listener.
     pub(crate) listener_tags: Vec<(Address, Tags)>,
     /// The resources that have a problem with this impact.
@@ -99,14 +101,6 @@ pub(crate) struct ProxyPlan {
     pub(crate) exceeds_quota: bool,
     /// The clusters of the external services that are omitted because Envoy has rejected them.
     pub(crate) rejected: BTreeSet<Arc<str>>,
-}
-
-/// What decides which resources a sidecar's inbounds have, besides its [`WholeProxy`].
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct InboundLayout {
-    dataplane: Arc<Dataplane>,
-    mtls: Arc<MtlsProgress>,
-    uses_ecds: bool,
 }
 
 /// The plans that a zone's proxies share.
@@ -200,14 +194,26 @@ pub(crate) fn replan<'a>(
     Some(sidecar.plan)
 }
 
-/// Plans only a sidecar's inbounds. Returns `None` if it no longer exists.
-pub(crate) fn plan_inbounds(world: &World, proxy: &Proxy) -> Option<ProxyPlan> {
+/// Plans only what enforces a sidecar's permissions, to fit into the configuration with this `state`. Returns
+/// `None` if the sidecar no longer exists.
+pub(crate) fn plan_permissions(
+    world: &World,
+    proxy: &Proxy,
+    state: &PlanState,
+) -> Option<ProxyPlan> {
     let (mesh, dataplane) = find(world, proxy).ok()?;
     let target = mesh.proxy(world.zone(), &proxy.key, dataplane);
     let policies = mesh.policies.inbound_selector(&target);
 
     let mut sidecar = Sidecar::new(world, proxy, (mesh, dataplane), (&target, policies));
-    let applications = sidecar.add_inbounds();
+    sidecar.whole = state.whole.clone()?;
+    sidecar.tracing = sidecar.bind_tracing(&target);
+
+    let applications = sidecar.add_inbounds(|layout| state.inbounds.contains(layout));
+    for bound in state.outbounds.iter().filter(|bound| !bound.listener.external_servers.is_empty())
+    {
+        sidecar.add_denied_clusters(&bound.outbound);
+    }
     Some(sidecar.finish(!applications.is_empty()))
 }
 
@@ -264,7 +270,7 @@ fn sidecar(world: &World, proxy: &Proxy, add_implicit: impl FnOnce(&mut Sidecar<
     sidecar.check_constraints();
     sidecar.report_refused_policies(&target);
     sidecar.report_unwritable_logs(&target);
-    let applications = sidecar.add_inbounds();
+    let applications = sidecar.add_inbounds(|_| true);
     sidecar.add_declared_outbounds();
     add_implicit(&mut sidecar);
     sidecar.add_metrics(target.inbounds.len().saturating_sub(1));
@@ -370,12 +376,6 @@ impl<'a> Sidecar<'a> {
 
     fn finish(mut self, has_inbounds: bool) -> ProxyPlan {
         self.plan.skip_unwritable_health_logs(self.world, self.proxy);
-        self.plan.inbound_layout = Some(InboundLayout {
-            dataplane: self.mesh.dataplanes[&self.proxy.key].clone(),
-            mtls: self.mesh.mtls.clone(),
-            uses_ecds: self.uses_ecds(),
-        });
-
         let (mtls, plan) = (&self.mesh.mtls, &mut self.plan);
         let needs_identity = mtls.sends_tls && has_inbounds
             || plan.clusters.iter().any(|cluster| cluster.tls.is_some())

@@ -24,7 +24,7 @@ use super::{
 use crate::cache::Shared;
 use crate::names;
 use crate::proxy::Problem;
-use crate::world::{MeshWorld, ServiceFacts, VipClaim, lookup_key};
+use crate::world::{MeshWorld, Service, ServiceFacts, VipClaim, lookup_key};
 
 /// Port of every VIP listener, regardless of the instances' ports.
 pub(super) const VIP_PORT: u16 = 80;
@@ -75,6 +75,16 @@ impl Outbound {
     /// Returns whether the sidecar connects to an external server itself.
     pub(super) fn is_direct(&self) -> bool {
         self.inputs.external.is_direct()
+    }
+
+    /// Returns whether this plan's clusters can reach the current endpoints of `service`.
+    pub(crate) fn can_reach(&self, mesh: &MeshWorld, service: &Service) -> bool {
+        let planned = self.inputs.services.iter().find(|(name, _)| *name == service.name);
+        let Some((_, Some(planned))) = planned else { return false };
+
+        self.inputs.mode == (mesh.mtls.sends_tls, mesh.uses_egress())
+            && planned.protocol == service.facts.protocol
+            && planned.identities.is_superset(&service.facts.identities)
     }
 
     /// Returns the services that the plan depends on.

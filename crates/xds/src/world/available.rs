@@ -44,7 +44,9 @@ pub fn available_services(world: &World) -> AvailableServices {
         for service in mesh_world.services().filter(|service| service.is_tag()) {
             // An external service without a zone tag is called through each zone's own egress.
             let own = service.members.sets.iter().filter(|(tags, _)| tags.contains_key(ZONE_TAG));
-            for (tags, count) in own.filter(|(_, count)| count.ready > 0) {
+            for (tags, count) in
+                own.filter(|(tags, count)| count.ready > 0 && tags.is_well_formed())
+            {
                 *sets.entry((mesh.clone(), tags.clone())).or_default() +=
                     count.ready - count.silent;
             }
@@ -158,7 +160,8 @@ fn truncate(world: &World, sets: &mut Sets, published: &PublishedCounts<'_>) -> 
 /// Returns the tag sets of an ingress, by the mesh and name of their service.
 pub(super) fn ingress_services(ingress: &Ingress) -> BTreeMap<ServiceKey, Vec<&AvailableService>> {
     let mut services = BTreeMap::<ServiceKey, Vec<_>>::new();
-    for set in &ingress.spec.available_services {
+    // An earlier version may have stored any tags.
+    for set in ingress.spec.available_services.iter().filter(|set| set.tags.is_well_formed()) {
         // Another zone must not be able to add endpoints to a MeshService of this one.
         let tag = set.tags.get(SERVICE_TAG).filter(|tag| ServiceId::parse(tag).is_none());
         if let Some(service) = tag {

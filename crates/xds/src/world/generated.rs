@@ -10,6 +10,7 @@ use higuma_policy::services::{
     Availability, DataplaneSelector, Identity, IdentityType, MAX_PORTS, MeshService, Port,
     TargetPort,
 };
+use higuma_policy::tags::has_name_syntax;
 
 use super::service::Members;
 use super::{MeshWorld, World};
@@ -93,7 +94,10 @@ impl MeshWorld {
         }
         let mut names = BTreeSet::new();
         let ports = found.into_iter().take(MAX_PORTS).map(|(port, (name, protocol))| {
-            let is_usable = name.parse::<u16>().is_err() && !name.is_empty() && names.insert(name);
+            let is_usable = name.parse::<u16>().is_err()
+                && !name.is_empty()
+                && has_name_syntax(name)
+                && names.insert(name);
             Port {
                 name: if is_usable { name.to_owned() } else { port.to_string() },
                 port,

@@ -99,10 +99,7 @@ impl Subset {
                 ),
             ));
         }
-        let name = match tags.is_empty() {
-            true => service.name.clone(),
-            false => names::cluster(&service.name, tags).into(),
-        };
+        let name = names::cluster(&service.name, tags).into();
         let localities = endpoints(service, tags, None, &mut problems);
         let endpoints =
             Endpoints { labels: labels(service, tags), ..Endpoints::new(name, localities) };

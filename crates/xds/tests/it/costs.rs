@@ -35,14 +35,8 @@ fn configure(documents: impl IntoIterator<Item = Value>) -> ProxyConfig {
 
 /// The same, but reduces the plan until it fits in `limits`.
 fn configure_within(limits: Limits, documents: impl IntoIterator<Item = Value>) -> ProxyConfig {
-    let mut manifests = vec![MESH.to_owned(), pod(0).to_string()];
-    manifests.extend(documents.into_iter().map(|document| document.to_string()));
-    let snapshot =
-        cases::snapshot(&Vec::from_iter(manifests.iter().flat_map(|it| cases::resources(it))));
-
-    let world = World::new(cases::ZONE, Loopback::Denied, &snapshot);
-    assert_eq!(world.problems().next(), None);
-    let mut proxy = Proxy::new(Key::new(Kind::Dataplane, "default", "web"), cases::ZONE.into());
+    let world = world(documents);
+    let mut proxy = web();
     let identity = cases::identity();
     loop {
         match limits.run(|| higuma_xds::configure(&world, &proxy, identity)) {
@@ -53,6 +47,21 @@ fn configure_within(limits: Limits, documents: impl IntoIterator<Item = Value>) 
             }
         }
     }
+}
+
+fn world(documents: impl IntoIterator<Item = Value>) -> World {
+    let mut manifests = vec![MESH.to_owned(), pod(0).to_string()];
+    manifests.extend(documents.into_iter().map(|document| document.to_string()));
+    let snapshot =
+        cases::snapshot(&Vec::from_iter(manifests.iter().flat_map(|it| cases::resources(it))));
+
+    let world = World::new(cases::ZONE, Loopback::Denied, &snapshot);
+    assert_eq!(world.problems().next(), None);
+    world
+}
+
+fn web() -> Proxy {
+    Proxy::new(Key::new(Kind::Dataplane, "default", "web"), cases::ZONE.into())
 }
 
 fn skipped(configured: &ProxyConfig) -> Vec<&str> {
@@ -582,5 +591,57 @@ fn constraints_are_not_in_effect_while_an_excluded_proxy_runs() {
         let restrictions = json!([{"tags": {"kuma.io/service": service}}]);
         let mesh = json!({"type": "Mesh", "name": "default", "constraints": {"dataplaneProxy": {"restrictions": restrictions}}});
         assert_eq!(skipped(&configure([mesh])), expected);
+    }
+}
+
+#[test]
+fn backend_cannot_replace_another_cluster() {
+    let original = configure([]).config.clusters;
+    assert!(original.keys().any(|name| name.starts_with("application|")));
+    assert!(original.contains_key("outbound:passthrough:ipv4"));
+
+    for (name, cluster) in &original {
+        let mut rule = rule("Exact", "/a");
+        rule["default"] = json!({"backendRefs": [{"kind": "MeshService", "name": &**name}]});
+        let to = json!({"targetRef": {"kind": "MeshService", "name": SERVICE}, "rules": [rule]});
+        let balancer = json!({"targetRef": {"kind": "MeshService", "name": &**name},
+            "default": {"loadBalancer": {"type": "Random"}}});
+
+        let configured = configure([
+            policy("MeshHTTPRoute", "route", json!({"to": [to]})),
+            policy("MeshLoadBalancingStrategy", "random", json!({"to": [balancer]})),
+        ]);
+        assert_eq!(configured.config.clusters[name] != *cluster, **name == *SERVICE, "{name}");
+    }
+}
+
+#[test]
+fn permissions_apply_to_an_outdated_configuration() {
+    let external = json!({"type": "ExternalService", "mesh": "default", "name": "bank",
+        "tags": {"kuma.io/service": "bank"}, "networking": {"address": "192.0.2.9:80"}});
+    let allow = json!({"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}});
+    let open = policy("MeshTrafficPermission", "open", json!({"from": [allow]}));
+    let backend =
+        json!({"type": "Zipkin", "zipkin": {"url": "http://192.0.2.1:9411/api/v2/spans"}});
+    let trace = policy("MeshTrace", "trace", json!({"default": {"backends": [backend]}}));
+
+    let mut client = pod(1);
+    client["name"] = "web".into();
+    client["networking"]["address"] = "10.0.0.1".into();
+    client["networking"]["outbound"] = json!([{"port": 9000, "tags": {"kuma.io/service": "bank"}}]);
+
+    let allowed = configure([mtls_mesh(), client.clone(), external.clone(), open]);
+    let denied = configure([mtls_mesh(), client.clone(), external.clone()]).config;
+    let updates = world([mtls_mesh(), client, external, trace])
+        .permissions(&web(), &allowed.dependencies.state);
+
+    for (kind, name) in [
+        (ResourceType::Route, "inbound:10.0.0.1:80"),
+        (ResourceType::Listener, "inbound:10.0.0.1:80"),
+        (ResourceType::Cluster, "bank"),
+    ] {
+        let expected = &denied.resources(kind)[name];
+        assert_ne!(allowed.config.resources(kind)[name], *expected, "{kind:?}");
+        assert!(updates.contains(&(kind, (name.into(), expected.clone()))), "{kind:?}");
     }
 }

@@ -2,16 +2,23 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use higuma_meter::Interrupted;
 use higuma_model::{Account, Metric, QuotaScope, quota_remedy};
 use higuma_serve::run_blocking;
-use higuma_xds::{Footprint, Proxy, ProxyConfig, ProxyKind, Reduction, ResourceType, Versions};
+use higuma_xds::{
+    Footprint, Proxy, ProxyConfig, ProxyKind, Reduction, ResourceType, Versions, World,
+};
+use tokio::time::Instant;
 
 use super::ProxyStream;
 use crate::replica::limits::{Caller, Job, PlanOwner, Turn};
 use crate::zone::Zone;
+
+/// How long permissions and endpoints wait for the rest of the configuration.
+const MAX_URGENT_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the footprint of a new stream. Ingresses and egresses belong to the administrators.
 pub(super) fn footprint(zone: &Zone, proxy: &Proxy, caller: &Caller) -> Footprint {
@@ -24,7 +31,7 @@ pub(super) fn footprint(zone: &Zone, proxy: &Proxy, caller: &Caller) -> Footprin
     Footprint::new(&zone.views.borrow().world, &accounts)
 }
 
-/// A plan that waits for its turn. Meanwhile, the stream handles requests and updates its inbounds.
+/// A plan that waits for its turn. Meanwhile, the stream handles requests and sends urgent updates.
 pub(super) struct QueuedPlan {
     turn: BoxFuture<'static, Arc<Turn>>,
     job: Job,
@@ -58,6 +65,7 @@ impl ProxyStream {
 
     /// Schedules the generation of the proxy's whole configuration.
     pub(super) fn request_plan(&mut self) {
+        self.urgent_deadline.get_or_insert_with(|| Instant::now() + MAX_URGENT_DELAY);
         match &self.queued {
             None => self.enqueue(Job::Plan, None),
             Some(queued) => self.is_reduction_outdated |= queued.reduction.is_some(),
@@ -94,38 +102,41 @@ impl ProxyStream {
         }
     }
 
-    /// Sends the proxy's inbounds ahead of a plan that is slow or does not fit. Other owners decide how large
-    /// its outbounds are, and must not be able to delay a denial. This confirms no version.
-    pub(super) async fn send_inbounds(&mut self) {
-        self.inbounds_deadline = None;
+    /// Sends permissions and endpoints ahead of a plan that is slow or does not fit. Other owners decide how many
+    /// outbounds a proxy has, and must not be able to delay a denial or a failover. This confirms no version.
+    pub(super) async fn send_urgent_updates(&mut self) {
+        self.urgent_deadline = None;
         if !self.is_active() {
             return;
         }
 
         let turn = self.zone.limits.planners.turn(Job::Update, self.plan_owner()).await;
         let view = self.zone.views.borrow().clone();
-        let inbounds = || view.world.inbounds(&self.proxy, &self.plan);
-        let Ok(updates) = run_blocking(|| turn.limits.run(inbounds)) else { return };
-
-        if self.footprint.charge_updates(&updates, self.proxy.reduction.as_ref()).is_ok() {
-            self.out.extend(self.session.on_update(updates, Versions::default()));
-        }
+        run_blocking(|| {
+            for compute in [World::permissions, World::all_endpoints] {
+                if let Ok(updates) =
+                    turn.limits.run(|| compute(&view.world, &self.proxy, &self.plan))
+                    && self
+                        .footprint
+                        .charge_updates(&updates, self.proxy.reduction.as_ref())
+                        .is_ok()
+                {
+                    self.out.extend(self.session.on_update(updates, Versions::default()));
+                }
+            }
+        });
     }
 
     /// Queues a plan that skips more policies than were `tried`. If there are none, the proxy keeps what it has and
-    /// confirms no newer version. It gets only the certificates and endpoints of the `rejected` configuration.
+    /// confirms no newer version. It gets only the certificates of the `rejected` configuration.
     fn reduce(&mut self, tried: Option<&Reduction>, reason: &str, rejected: Option<&ProxyConfig>) {
         if let Some(next) = Reduction::next(tried, reason.to_owned(), rejected) {
             return self.enqueue(Job::Plan, Some(next));
         }
 
         if let Some(ProxyConfig { config, .. }) = rejected {
-            let mut updates = Vec::new();
-            for kind in [ResourceType::Secret, ResourceType::Endpoints] {
-                for resource in config.resources(kind).clone() {
-                    updates.push((kind, resource));
-                }
-            }
+            let updates =
+                config.secrets.clone().into_iter().map(|secret| (ResourceType::Secret, secret));
             self.out.extend(self.session.on_update(updates, Versions::default()));
         }
 

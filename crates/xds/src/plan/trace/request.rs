@@ -2,7 +2,12 @@
 
 use higuma_api::query::Call;
 use higuma_policy::plan::{HeaderMatch, PathMatch, RequestMatch, ValueMatch};
-use regex::Regex;
+use regex::bytes::RegexBuilder;
+
+/// A longer pattern can take seconds to compile with Unicode, if it ignores case.
+const MAX_FOLDED_BYTES: usize = 128;
+/// Enough to have the CPU time checked before each pattern.
+const COMPILATION_STEPS: usize = 10_000;
 
 pub(super) fn matches(conditions: &RequestMatch, call: &Call) -> bool {
     let (path, query) = call.path.split_once('?').unwrap_or((&call.path, ""));
@@ -58,5 +63,13 @@ fn is_met(condition: &ValueMatch, value: Option<&str>) -> bool {
 }
 
 fn is_full_match(pattern: &str, text: &str) -> bool {
-    Regex::new(&format!("^(?:{pattern})$")).is_ok_and(|regex| regex.is_match(text))
+    higuma_meter::charge(COMPILATION_STEPS);
+
+    // Envoy matches bytes, but the `regex` crate needs Unicode for classes such as `\pL`.
+    let mut builder = RegexBuilder::new(&format!("^(?:{pattern})$"));
+    let mut regex = builder.unicode(false).build();
+    if regex.is_err() && (pattern.len() <= MAX_FOLDED_BYTES || !pattern.contains("(?")) {
+        regex = builder.unicode(true).build();
+    }
+    regex.is_ok_and(|regex| regex.is_match(text.as_bytes()))
 }

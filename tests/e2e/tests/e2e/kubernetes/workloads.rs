@@ -61,7 +61,31 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     check_injection(cluster).await?;
     check_identity(cluster).await?;
     check_quota(cluster).await?;
-    check_egress(cluster).await
+    check_egress(cluster).await?;
+    check_withdrawn_name(cluster).await
+}
+
+/// Makes a pod's proxy invalid, so that the zone cannot update it, and then withdraws its service name.
+async fn check_withdrawn_name(cluster: &Cluster) -> Result<()> {
+    let labels = Value::from_iter((0..2000).map(|number| (format!("l{number}"), "x")));
+    let patch = json!({"metadata": {"labels": labels}}).to_string();
+    let pod = "$(kubectl -n shop get pods -l app=gateway -o name)";
+    cluster
+        .sh(&format!("kubectl -n shop patch {pod} --type merge --patch-file /dev/stdin"))
+        .stdin(&patch)
+        .ok()
+        .await?;
+    cluster
+        .wait_for(
+            "kubectl -n kuma-system logs higuma-control-plane-0",
+            "made a pod's proxy invalid",
+        )
+        .await?;
+
+    let names = format!("{HIGUMA} get dataplanes | sed -n /billing/p | wc -l");
+    cluster.wait_for(&names, "2").await?;
+    cluster.run("kubectl annotate namespace shop higuma.io/allowed-services-").await?;
+    cluster.wait_for(&names, "0").await.map(drop)
 }
 
 /// Selects running pods with more Service ports than their namespace may have.
