@@ -82,10 +82,17 @@ async fn check_withdrawn_name(cluster: &Cluster) -> Result<()> {
         )
         .await?;
 
-    let names = format!("{HIGUMA} get dataplanes | sed -n /billing/p | wc -l");
-    cluster.wait_for(&names, "2").await?;
+    let list = format!("{HIGUMA} get dataplanes -o yaml");
+    let stored = cluster.run(&list).await?;
+    assert_eq!(stored.matches("kuma.io/service: billing").count(), 2, "{stored}");
+
     cluster.run("kubectl annotate namespace shop higuma.io/allowed-services-").await?;
-    cluster.wait_for(&names, "0").await.map(drop)
+    let is_withdrawn = || async {
+        let stored = cluster.run(&list).await?;
+        anyhow::ensure!(!stored.contains("billing"), "{stored}");
+        Ok(())
+    };
+    eventually("no proxy has the withdrawn name", is_withdrawn).await
 }
 
 /// Selects running pods with more Service ports than their namespace may have.
