@@ -121,9 +121,7 @@ impl<'a> Importer<'a> {
             if snapshot.cluster_version() >= ClusterVersion::KUBERNETES {
                 self.desired.update(cluster, &snapshot, &self.watcher.placement);
                 is_settled &= self.put_all(&snapshot).await;
-
-                let written = snapshots.borrow().clone();
-                is_settled &= self.delete_obsolete(&written).await;
+                is_settled &= self.delete_obsolete(&snapshot).await;
                 is_settled &= self.create_default_mesh(&snapshot).await;
             }
             tokio::select! {
