@@ -8,6 +8,7 @@ use higuma_model::spec::Tags;
 use higuma_model::{Key, Kind, Owner, Resource, Snapshot, labels};
 
 use crate::envoy::chains::{self, CloseReason};
+use crate::index::is_visible;
 use crate::plan;
 use crate::{Affected, Problem, Proxy, World, ZoneIndex, envoy};
 
@@ -49,7 +50,13 @@ pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
 
     let mut findings = Findings::default();
     for (mesh, zone) in sites {
-        compare_zone(&ZoneIndex::new(before, zone, mesh), after, &mut findings);
+        let sees_change = |state: &Snapshot| {
+            let mut changed = change.keys().filter_map(|key| state.get(key));
+            changed.any(|resource| is_visible(state, zone, resource))
+        };
+        if sees_change(before) || sees_change(after) {
+            compare_zone(&ZoneIndex::new(before, zone, mesh), after, &mut findings);
+        }
     }
 
     let skipped = findings.unchecked_proxies;

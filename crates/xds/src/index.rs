@@ -101,7 +101,7 @@ fn part_in(mesh: &str, resource: &Arc<Resource>) -> Option<Arc<Resource>> {
     resource.key.owning_mesh().is_none_or(|own| own == mesh).then(|| resource.clone())
 }
 
-fn is_visible(state: &Snapshot, zone: &str, resource: &Resource) -> bool {
+pub(crate) fn is_visible(state: &Snapshot, zone: &str, resource: &Resource) -> bool {
     let is_own = matches!(&resource.owner, Owner::Zone(owner) if **owner == *zone);
     match resource.key.kind() {
         Kind::MtlsProgress | Kind::DataplaneInsight | Kind::Presence => false,
