@@ -1,4 +1,4 @@
-//! Decoding that no tenant's object can make fail.
+//! Lenient decoding of the objects that tenants write.
 //!
 //! The API server stores JSON that serde_json rejects: it allows 10,000 levels of nesting, and does not
 //! normalize `managedFields`. One such object would fail every list and watch of its type, in all namespaces.

@@ -159,7 +159,8 @@ async fn patch(
 ) -> anyhow::Result<()> {
     // The UID is a precondition: a new object of the same name must not get this status.
     let body = json!({"metadata": {"uid": manifest.uid}, "status": {"conditions": conditions}});
-    let (api, params) = (Type::of(*kind).lenient_api(client, namespace), PatchParams::default());
+    let api = Type::of(*kind).lenient_api(client, namespace);
+    let params = PatchParams::default();
     tokio::time::timeout(REQUEST_TIMEOUT, api.patch_status(name, &params, &Patch::Merge(body)))
         .await??;
     Ok(())

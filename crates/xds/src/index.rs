@@ -29,7 +29,7 @@ impl ZoneIndex {
     /// What building or advancing an index may take, separately from the request that needs it.
     pub const LIMITS: Limits = Limits { memory: 1 << 30, cpu_time: Duration::from_secs(20) };
 
-    /// Indexes `state`, in time proportional to the size of `mesh`.
+    /// Indexes `mesh`. This also scans all of `state`, and parses every ingress.
     pub fn new(state: &Snapshot, zone: &str, mesh: &str) -> Self {
         let resources = Vec::from_iter(state.iter().filter_map(|resource| part_in(mesh, resource)));
         let visible = visible(state, zone, resources.iter());

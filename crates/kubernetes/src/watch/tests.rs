@@ -143,7 +143,7 @@ async fn resets_backoff_after_stable_watch() {
     assert!(interval < STABLE_AFTER + 2 * INITIAL_BACKOFF, "{interval:?}");
 }
 
-/// Returns an object that the API server can store, but serde_json rejects in several ways.
+/// Returns an object that serde_json rejects in several ways.
 fn unusual_object(name: &str) -> Vec<u8> {
     let deep = "[".repeat(5000) + &"]".repeat(5000);
     let fields = format!(
