@@ -123,7 +123,7 @@ pub struct ProxyArgs {
     #[arg(long, env = "HIGUMA_PLAINTEXT", hide_short_help = true, requires = "cp")]
     pub plaintext: bool,
 
-    /// Path to the Envoy binary (1.30 or newer)
+    /// Path to the Envoy binary (1.36 or newer)
     ///
     /// Defaults to the copy from `make install`, then `envoy` in PATH, then
     /// .tools/envoy-1.40.0/envoy.

@@ -23,9 +23,9 @@ use crate::local_admin::LocalCredential;
 use crate::mutant::Mutant;
 use crate::progress::Progress;
 use crate::quota::Writers;
-use crate::readers::Readers;
 use crate::response::VERSION_HEADER;
 use crate::roles::Roles;
+use crate::shares::Shares;
 use crate::{backup, expiry, guard, routes, tokens, watch};
 
 /// Generator of the keys that admission requires. It keeps randomness out of the model.
@@ -95,7 +95,7 @@ pub struct Slots {
     /// Bytes of requests in progress.
     pub(crate) requests: Budget,
     pub(crate) writers: Writers,
-    pub(crate) readers: Readers,
+    pub(crate) shares: Shares,
     /// One thread for each user with a role.
     pub(crate) user_threads: Turns,
     /// The threads for the warnings of administrators, which must not wait for other evaluations.
@@ -112,7 +112,7 @@ impl Default for Slots {
             watches: Budget::new(watch::MAX_WATCHES),
             requests: Budget::new(guard::REQUEST_BUDGET),
             writers: Writers::default(),
-            readers: Readers::default(),
+            shares: Shares::default(),
             user_threads: Turns::new(1),
             analyses: Arc::new(Semaphore::new(index::MAX_EVALUATIONS)),
         }

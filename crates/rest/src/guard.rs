@@ -48,13 +48,13 @@ async fn serve(api: &Api, request: Request, next: Next) -> Result<Response, ApiE
     let handler = next.run(Request::from_parts(parts, body));
     let response = if caller.is_admin() || caller.is_anonymous() {
         handler.await
-    } else if is_read {
-        api.slots
-            .readers
-            .run(&caller.name, LIMITED_USER.scope(caller.name.clone(), handler))
-            .await?
     } else {
-        LIMITED_USER.scope(caller.name.clone(), handler).await
+        let handler = LIMITED_USER.scope(caller.name.clone(), handler);
+        if is_read {
+            api.slots.shares.read(&caller.name, handler).await?
+        } else {
+            api.slots.shares.write(&caller.name, handler).await
+        }
     };
 
     if check == RevocationCheck::AfterHandler {

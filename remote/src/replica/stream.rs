@@ -300,6 +300,14 @@ impl ProxyStream {
         self.registration == Registration::Registered && self.connection.is_current()
     }
 
+    /// Returns whether the stored resource, which the configuration is built from, is this proxy's. A
+    /// replacement with the same name can connect while this proxy drains.
+    fn is_stored_in(&self, view: &View) -> bool {
+        self.connection.is_current()
+            && self.verified.principal().covers_stored(&view.snapshot)
+            && view.snapshot.get(&self.proxy.key).is_some()
+    }
+
     /// Processes pending changes.
     async fn handle_work(&mut self, work: &Work) {
         self.unacked_since = self.unacked_since.or(work.since);
@@ -334,11 +342,7 @@ impl ProxyStream {
     fn generate(&mut self, limits: Limits) -> Result<(), TooExpensive> {
         self.needs_plan = false;
         let view = self.zone.views.borrow().clone();
-        // A replacement with the same name connected while this proxy drains.
-        let superseded = !self.connection.is_current();
-        // The configuration is built from the stored Dataplane, so that must not be another proxy's.
-        let foreign = !self.verified.principal().covers_stored(&view.snapshot);
-        if superseded || foreign || view.snapshot.get(&self.proxy.key).is_none() {
+        if !self.is_stored_in(&view) {
             if self.registration == Registration::Registered {
                 // The proxy acknowledges no further versions, so stop waiting for it.
                 self.registration = Registration::Removed;

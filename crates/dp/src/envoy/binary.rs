@@ -10,9 +10,8 @@ use serde::Serialize;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// The oldest Envoy with the delta ADS and per-route RBAC behavior that the control plane relies
-/// on.
-const MIN_VERSION: (u32, u32) = (1, 30);
+/// The oldest Envoy that sends the body of an HTTP health check, which gRPC checks rely on.
+const MIN_VERSION: (u32, u32) = (1, 36);
 /// Install location of `make install`, relative to the prefix that contains `bin/higuma`.
 const BUNDLED_PATH: &str = "libexec/higuma/envoy";
 /// Install location of `make setup`, relative to the working directory.
@@ -178,13 +177,13 @@ mod tests {
         let cases = [
             case("echo \"envoy  version: 9e/1.40.0/Clean/RELEASE/BoringSSL\"", Ok("1.40.0")),
             case(
-                "echo \"envoy  version: 9e/1.30.0-dev/Clean/RELEASE/BoringSSL\"",
-                Ok("1.30.0-dev"),
+                "echo \"envoy  version: 9e/1.36.0-dev/Clean/RELEASE/BoringSSL\"",
+                Ok("1.36.0-dev"),
             ),
             case("echo \"envoy  version: 9e/2.0.1/Clean/RELEASE/BoringSSL\"", Ok("2.0.1")),
             case(
-                "echo \"envoy  version: 9e/1.29.9/Clean/RELEASE/BoringSSL\"",
-                Err("is 1.29.9, but 1.30 or newer is required; install it with `make setup`"),
+                "echo \"envoy  version: 9e/1.35.9/Clean/RELEASE/BoringSSL\"",
+                Err("is 1.35.9, but 1.36 or newer is required; install it with `make setup`"),
             ),
             case("echo hello", Err("output `hello`; check that it is an Envoy binary")),
             case("exit 3", Err("exit status: 3")),

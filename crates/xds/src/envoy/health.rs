@@ -6,10 +6,17 @@ use envoy_types::pb::envoy::config::core::v3::health_check::{self as check, Heal
 use envoy_types::pb::envoy::extensions::health_check::event_sinks::file::v3::HealthCheckEventFileSink;
 use envoy_types::pb::envoy::r#type::v3::{CodecClientType, Int64Range};
 use higuma_policy::plan::{ConnectionLimits, HealthCheck, HealthProbe, OutlierDetection, Panic};
+use prost::Message as _;
 
-use super::message::{boolean, duration, headers, pack, percent, uint32};
+use super::message::{boolean, duration, header, headers, pack, percent, uint32};
 use super::protocol;
 use crate::plan::ClusterPlan;
+
+/// How much of a response a TCP health check buffers, beyond the expected text. The server may be another owner's.
+const TCP_RESPONSE_BYTES: usize = 32 << 10;
+
+/// The value of `grpc.health.v1.HealthCheckResponse.status` for a healthy server.
+const SERVING: i32 = 1;
 
 pub(super) fn configure(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
     cluster.circuit_breakers = Some(circuit_breakers(plan.limits));
@@ -19,7 +26,19 @@ pub(super) fn configure(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
         cluster.health_checks = vec![health_check(check, plan)];
         // An instance that leaves must get no more traffic, although it still passes its checks.
         cluster.ignore_health_on_host_removal = true;
+        cluster.per_connection_buffer_limit_bytes = buffer_limit(&check.probe).and_then(uint32);
     }
+}
+
+/// Returns the buffer limit of a cluster whose check would otherwise hold 1 MiB for each server.
+fn buffer_limit(probe: &HealthProbe) -> Option<u32> {
+    let HealthProbe::Tcp { receive, .. } = probe else { return None };
+    if receive.is_empty() {
+        return None;
+    }
+
+    let expected_bytes: usize = receive.iter().map(Vec::len).sum();
+    u32::try_from(TCP_RESPONSE_BYTES + expected_bytes).ok()
 }
 
 /// By default Envoy allows 1,024 connections, requests and pending requests per cluster, and 3 retries.
@@ -104,13 +123,6 @@ fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
     // The default is the cluster's name, which is not always a valid host.
     let host =
         cluster.stat_name.replace(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c), "_");
-    // Envoy silently sends nothing for a binary payload.
-    let payload = |bytes: &Vec<u8>| {
-        let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-        let hex = digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
-        (!bytes.is_empty())
-            .then_some(check::Payload { payload: Some(check::payload::Payload::Text(hex)) })
-    };
     match probe {
         HealthProbe::Http { path, headers: updates, statuses } => {
             let is_http2 = cluster.http.is_some_and(|pool| pool.is_http2);
@@ -133,16 +145,52 @@ fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
         HealthProbe::Tcp { send, receive } => {
             HealthChecker::TcpHealthCheck(check::TcpHealthCheck {
                 send: payload(send),
-                receive: receive.iter().filter_map(payload).collect(),
+                receive: receive.iter().filter_map(|bytes| payload(bytes)).collect(),
                 ..Default::default()
             })
         }
         HealthProbe::Grpc { service, authority } => {
-            HealthChecker::GrpcHealthCheck(check::GrpcHealthCheck {
-                service_name: service.clone(),
-                authority: if authority.is_empty() { host } else { authority.clone() },
-                ..Default::default()
-            })
+            let authority = if authority.is_empty() { host } else { authority.clone() };
+            HealthChecker::HttpHealthCheck(grpc_check(service, authority))
         }
     }
+}
+
+/// Calls `grpc.health.v1.Health/Check` with the HTTP checker. Envoy's gRPC checker buffers a response of any
+/// size, which lets a server exhaust the memory of its clients.
+fn grpc_check(service: &str, authority: String) -> check::HttpHealthCheck {
+    // The request and the response have one field each, so they are encoded like protobuf's wrapper types.
+    let request = grpc_frame(&service.to_owned().encode_to_vec());
+    let response = grpc_frame(&SERVING.encode_to_vec());
+
+    check::HttpHealthCheck {
+        host: authority,
+        path: "/grpc.health.v1.Health/Check".to_owned(),
+        method: core::RequestMethod::Post.into(),
+        request_headers_to_add: vec![
+            header("content-type", "application/grpc", false),
+            header("te", "trailers", false),
+        ],
+        send: payload(&request),
+        receive: payload(&response).into_iter().collect(),
+        codec_client_type: CodecClientType::Http2.into(),
+        ..Default::default()
+    }
+}
+
+/// Returns an uncompressed `Length-Prefixed-Message` of gRPC over HTTP/2.
+fn grpc_frame(message: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(message.len()).expect("invariant: a policy is smaller than 4 GiB");
+    [&[0], &length.to_be_bytes()[..], message].concat()
+}
+
+/// Returns a hexadecimal payload, because Envoy silently sends nothing for a binary one.
+fn payload(bytes: &[u8]) -> Option<check::Payload> {
+    if bytes.is_empty() {
+        return None;
+    }
+
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+    let hex = digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
+    Some(check::Payload { payload: Some(check::payload::Payload::Text(hex)) })
 }

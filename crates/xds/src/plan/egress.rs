@@ -42,7 +42,7 @@ const MATCHER_BYTES: u64 = 1 << 10;
 const HEALTH_CHECK_BYTES: u64 = 256 << 10;
 const OUTLIER_SWEEP_BYTES: u64 = 1 << 10;
 /// What a server can make Envoy hold while a TCP health check waits for its expected response.
-const RECEIVE_BUFFER_BYTES: u64 = 1 << 20;
+const RECEIVE_BUFFER_BYTES: u64 = 128 << 10;
 
 /// What each byte of a cluster with a health check is charged as. By default, a mesh's fit in one response,
 /// so the other meshes wait for only one round of checks.

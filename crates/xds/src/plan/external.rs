@@ -9,7 +9,7 @@ use higuma_policy::plan::{Access, ClusterSettings, Limit, RETRY_POLICY_HEADER, T
 use higuma_policy::services::{ExternalEndpoint, Origination, Pem};
 use higuma_policy::{Destination, Protocol};
 
-use super::{ClusterPlan, Discovery, HttpPool, Outbound, Sidecar, UpstreamTls};
+use super::{ClusterPlan, Discovery, HttpPool, Sidecar, UpstreamTls};
 use crate::names;
 use crate::proxy::{HostPolicy, Problem, Proxy};
 use crate::world::{External, MeshSettings};
@@ -202,15 +202,12 @@ impl Sidecar<'_> {
         cluster
     }
 
-    /// Adds a cluster without servers for each external service of `outbound` that the proxy may not call.
-    pub(super) fn add_denied_clusters(&mut self, outbound: &Outbound) {
-        for (destination, _) in outbound.clusters.iter().filter(|(_, cluster)| !cluster.uses_eds())
-        {
-            let mut used = ExternalUse::default();
-            let cluster = self.cluster(destination, &ClusterSettings::OUTBOUND, &mut used);
-            if used.is_direct() && used.servers.is_empty() {
-                self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
-            }
+    /// Adds a cluster without servers, if `destination` is an external service that the proxy may not call.
+    pub(super) fn add_denied_cluster(&mut self, destination: &Destination) {
+        let mut used = ExternalUse::default();
+        let cluster = self.cluster(destination, &ClusterSettings::OUTBOUND, &mut used);
+        if used.is_direct() && used.servers.is_empty() {
+            self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
         }
     }
 

@@ -206,13 +206,25 @@ pub(crate) fn plan_permissions(
     let policies = mesh.policies.inbound_selector(&target);
 
     let mut sidecar = Sidecar::new(world, proxy, (mesh, dataplane), (&target, policies));
-    sidecar.whole = state.whole.clone()?;
+    let Some(whole) = &state.whole else {
+        // The configuration is from an earlier stream, so the session selects what the proxy has.
+        let applications = sidecar.add_inbounds(|_| true);
+        for destination in mesh.external_destinations() {
+            sidecar.add_denied_cluster(&destination);
+        }
+        return Some(sidecar.finish(!applications.is_empty()));
+    };
+    sidecar.whole = whole.clone();
     sidecar.tracing = sidecar.bind_tracing(&target);
 
     let applications = sidecar.add_inbounds(|layout| state.inbounds.contains(layout));
     for bound in state.outbounds.iter().filter(|bound| !bound.listener.external_servers.is_empty())
     {
-        sidecar.add_denied_clusters(&bound.outbound);
+        for (destination, cluster) in &bound.outbound.clusters {
+            if !cluster.uses_eds() {
+                sidecar.add_denied_cluster(destination);
+            }
+        }
     }
     Some(sidecar.finish(!applications.is_empty()))
 }

@@ -126,13 +126,13 @@ impl Session {
     }
 
     /// Replaces some resources, like [`on_config`](Self::on_config). Ignores resources
-    /// that are not in the configuration.
+    /// that are not in the configuration or, before there is one, that the client does not have.
     pub fn on_update(
         &mut self,
         changed: impl IntoIterator<Item = ResourceUpdate>,
         versions: Versions,
     ) -> Vec<DeltaDiscoveryResponse> {
-        let Some(target) = self.target else { return Vec::new() };
+        let Some(target) = self.target else { return self.update_resumed(changed) };
         for (kind, (name, encoded)) in changed {
             let Some(previous) = self.subscription(kind).table().get(&name) else { continue };
             let encoded = match kind {
@@ -142,6 +142,28 @@ impl Session {
             self.subscription_mut(kind).set(name, encoded);
         }
         self.target = Some(target.max(versions));
+        self.next_responses()
+    }
+
+    /// Replaces resources that the client has from an earlier stream.
+    fn update_resumed(
+        &mut self,
+        changed: impl IntoIterator<Item = ResourceUpdate>,
+    ) -> Vec<DeltaDiscoveryResponse> {
+        // A client without certificates would reject all calls if it got rules that require mTLS.
+        if self.subscription(ResourceType::Secret).table().acked().next().is_none() {
+            return Vec::new();
+        }
+
+        for (kind, (name, mut encoded)) in changed {
+            let subscription = self.subscription_mut(kind);
+            let Some(client_version) = subscription.version(&name) else { continue };
+            if kind == ResourceType::Listener {
+                let previous = subscription.table().get(&name).map(|listener| listener.version());
+                encoded = chains::successor(&encoded, previous.unwrap_or(client_version));
+            }
+            subscription.set(name, encoded);
+        }
         self.next_responses()
     }
 
@@ -222,13 +244,12 @@ impl Session {
 
     /// Returns at most one response per type, in send order.
     fn next_responses(&mut self) -> Vec<DeltaDiscoveryResponse> {
-        let Some(target) = self.target else { return Vec::new() };
         let mut responses = Vec::new();
         for kind in ResourceType::ALL {
-            responses.extend(self.next_response(kind, target));
+            responses.extend(self.next_response(kind, self.target.unwrap_or_default()));
         }
-        if order::is_synced(self) {
-            self.acked = Some(target);
+        if self.is_synced() {
+            self.acked = self.target;
         }
         responses
     }

@@ -27,6 +27,11 @@ enum Readiness {
 }
 
 pub(super) fn next_update(session: &mut Session, kind: ResourceType) -> Update {
+    let is_partial = session.target.is_none();
+    if is_partial && session.subscription(kind).table().desired().next().is_none() {
+        return Update::Nothing;
+    }
+
     session.subscription_mut(kind).prune_dirty();
     if let Some(batch) = session.subscription_mut(kind).next_bisect_batch() {
         return Update::Upserts(batch);
@@ -51,7 +56,7 @@ pub(super) fn next_update(session: &mut Session, kind: ResourceType) -> Update {
         waiting |= readiness == Readiness::Waiting;
         readiness == Readiness::Ready
     });
-    let awaits_first = subscription.awaits_first();
+    let awaits_first = subscription.awaits_first() && !is_partial;
     if waiting && awaits_first {
         // Envoy treats the initial response as complete, and would report readiness too early.
         return Update::Nothing;
@@ -63,6 +68,11 @@ pub(super) fn next_update(session: &mut Session, kind: ResourceType) -> Update {
     if !ready.is_empty() || awaits_first {
         return Update::Upserts(ready);
     }
+    if is_partial {
+        // Only a whole configuration shows what no longer exists.
+        return Update::Nothing;
+    }
+
     let missing = subscription.missing();
     if !missing.is_empty() {
         return Update::Removed(missing);

@@ -504,3 +504,29 @@ fn resends_dependents_after_reconnect() {
     session.request(ack(&rds[0]));
     assert_eq!(session.acked_version(), Some(at_version(1)));
 }
+
+#[test]
+fn resumed_client_gets_updates_before_a_whole_configuration() {
+    let resume = |kind: ResourceType, names: &[&str]| {
+        let subscribed = if matches!(kind, Cds | Lds) { &[] } else { names };
+        let versions = names.iter().map(|name| ((*name).to_owned(), "old".to_owned()));
+        DeltaDiscoveryRequest {
+            initial_resource_versions: versions.collect(),
+            ..subscribe(kind, subscribed)
+        }
+    };
+    let mut session = Session::new();
+    assert!(session.request(resume(Cds, &["app", "other"])).is_empty());
+    assert!(session.request(resume(Lds, &["in", "out"])).is_empty());
+    assert!(session.request(resume(Rds, &["in", "moved", "out"])).is_empty());
+
+    let routes = config("", "", "in>app moved>unknown new>app").routes;
+    let updates = || routes.clone().into_iter().map(|route| (Rds, route));
+    assert!(session.on_update(updates(), at_version(1)).is_empty(), "it has no certificate");
+
+    session.request(resume(Sds, &["identity"]));
+    let sent = session.on_update(updates(), at_version(1));
+    assert_eq!(summarize(&sent), ["Route +in"]);
+    assert!(session.request(ack(&sent[0])).is_empty(), "nothing is removed");
+    assert_eq!(session.acked_version(), None);
+}

@@ -8,7 +8,7 @@ use higuma_meter::Steps;
 use higuma_model::spec::{EGRESS_IDENTITY, PROTOCOL_TAG, SERVICE_TAG, Tags, ZONE_TAG};
 use higuma_model::{Backing, Key, Kind, holds_ca_key, is_internal_secret};
 use higuma_policy::services::{ExternalEndpoint, ExternalServers, Origination, Pem, Source};
-use higuma_policy::{PolicyRole, Protocol, Selection, Services as _};
+use higuma_policy::{Destination, PolicyRole, Protocol, Selection, Services as _};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -196,6 +196,17 @@ impl MeshWorld {
             externals.push(Arc::new(found));
         }
         externals
+    }
+
+    /// Returns the services of the ExternalServices, and the subsets that have all the tags of one.
+    pub(crate) fn external_destinations(&self) -> BTreeSet<Destination> {
+        let mut destinations = BTreeSet::new();
+        for external in self.externals.values() {
+            let subset = Destination::from_tags(&external.tags);
+            destinations.insert(Destination { service: subset.service.clone(), tags: Tags::new() });
+            destinations.insert(subset);
+        }
+        destinations
     }
 
     /// Returns the problems of the namespaces' permissions for an ExternalService, which is in no namespace.

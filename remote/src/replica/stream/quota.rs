@@ -106,12 +106,16 @@ impl ProxyStream {
     /// outbounds a proxy has, and must not be able to delay a denial or a failover. This confirms no version.
     pub(super) async fn send_urgent_updates(&mut self) {
         self.urgent_deadline = None;
-        if !self.is_active() {
+        if !self.resumed && !self.is_active() {
             return;
         }
 
         let turn = self.zone.limits.planners.turn(Job::Update, self.plan_owner()).await;
         let view = self.zone.views.borrow().clone();
+        if !self.is_stored_in(&view) {
+            return;
+        }
+
         run_blocking(|| {
             for compute in [World::permissions, World::all_endpoints] {
                 if let Ok(updates) =

@@ -131,3 +131,22 @@
         default: {failTrafficOnPanic: true, tcp: {send: "GET / HTTP/1.1\r\nhost: db\r\n\r\n", receive: [db-v1]}}
   changes:
   - {call: web db, times: 20, expect: instance=db-v1}
+
+- name: a gRPC health check passes only for a service that is serving
+  policies:
+  - type: MeshHealthCheck
+    spec:
+      targetRef: *web
+      to:
+      - targetRef: {kind: MeshService, name: rpc}
+        default: {unhealthyThreshold: 1, failTrafficOnPanic: true, grpc: {serviceName: stopped}}
+  - type: MeshHealthCheck
+    spec:
+      targetRef: {kind: MeshService, name: batch}
+      to:
+      - targetRef: {kind: MeshService, name: rpc}
+        default: {unhealthyThreshold: 1, failTrafficOnPanic: true, grpc: {serviceName: rpc}}
+  changes:
+  - {call: web rpc, expect: grpc=14 attempts=0}
+  keeps:
+  - {call: batch rpc, expect: grpc=0}

@@ -415,6 +415,28 @@ async fn proxy_whose_plan_is_interrupted_still_receives_denials() -> Result<()> 
 }
 
 #[tokio::test]
+async fn reconnected_proxy_receives_denials_without_a_plan() -> Result<()> {
+    let mut api = Workload::new("api");
+    for number in 0..120 {
+        api = api.upstream(&format!("service-{number}"));
+    }
+    let topology = Topology::new().zone("east", 1).manifests(&[MTLS_MESH, ALLOW_ALL]);
+    let web = Workload::new("web").upstream("api");
+    let lab = Lab::loopback(topology.workload("east", web).workload("east", api)).await?;
+    wait_status(&lab, "api", 200).await?;
+
+    lab.configure("remote", Settings::new().flag("--quota", "mesh.planning=128KiB"))?;
+    lab.restart("remote").await?;
+    wait_finding(&lab, "its new configuration is rejected").await?;
+
+    apply(&lab, DENY_ALL, "--yes").ok().await?;
+    wait_status(&lab, "api", 403).await?;
+    lab.cli("delete meshtrafficpermission deny-all --yes").ok().await?;
+    wait_status(&lab, "api", 200).await?;
+    lab.finish()
+}
+
+#[tokio::test]
 async fn wait_fails_for_policies_without_effect() -> Result<()> {
     let lab = Lab::loopback(one_zone()).await?;
     apply(&lab, &file_log("/absent/calls.log"), WAIT).fails(5, "skips MeshAccessLog calls").await?;

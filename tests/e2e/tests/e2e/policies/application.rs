@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use higuma_e2e::*;
-use http_body_util::{BodyExt as _, StreamBody};
+use http_body_util::{BodyExt as _, Either, StreamBody};
 use hyper::body::{Body, Frame, Incoming};
 use hyper::http::request::Parts;
 use hyper::service::service_fn;
@@ -84,7 +84,15 @@ impl Applications {
 
     async fn serve_http(self, instance: &'static str, stream: TcpStream) -> Result<()> {
         stream.set_nodelay(true)?;
-        let service = service_fn(move |request| self.clone().respond(instance, request));
+        let service = service_fn(move |request: Request<Incoming>| {
+            let applications = self.clone();
+            async move {
+                if request.uri().path() == "/grpc.health.v1.Health/Check" {
+                    return Ok(grpc_health(instance, request).await.map(Either::Left));
+                }
+                anyhow::Ok(applications.respond(instance, request).await?.map(Either::Right))
+            }
+        });
         let server = auto::Builder::new(TokioExecutor::new());
         server
             .serve_connection(TokioIo::new(stream), service)
@@ -129,6 +137,33 @@ impl Applications {
         attempts.push(attempt);
         applies.then(|| (script.clone(), attempts.len() - 1))
     }
+}
+
+#[derive(prost::Message)]
+struct HealthCheckRequest {
+    #[prost(string, tag = "1")]
+    service: String,
+}
+
+#[derive(prost::Message)]
+struct HealthCheckResponse {
+    #[prost(int32, tag = "1")]
+    status: i32,
+}
+
+/// Reports that only the gRPC service with the instance's name is serving.
+async fn grpc_health(
+    instance: &'static str,
+    request: Request<Incoming>,
+) -> Response<tonic::body::Body> {
+    const SERVING: i32 = 1;
+    const NOT_SERVING: i32 = 2;
+
+    let check = tower::service_fn(move |request: tonic::Request<HealthCheckRequest>| {
+        let status = if request.get_ref().service == instance { SERVING } else { NOT_SERVING };
+        std::future::ready(Ok(tonic::Response::new(HealthCheckResponse { status })))
+    });
+    tonic::server::Grpc::new(tonic_prost::ProstCodec::default()).unary(check, request).await
 }
 
 /// Responds to every message with the name of the instance.

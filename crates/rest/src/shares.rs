@@ -1,8 +1,9 @@
-//! The shares of the users who read without administrator rights. A response can be as large as their meshes.
+//! The shares of the users without administrator rights, whose resources decide what their requests cost.
 
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 
 use axum::body::{Body, Bytes, HttpBody as _, to_bytes};
 use axum::response::Response;
@@ -17,29 +18,55 @@ const CONCURRENT_READS: usize = 2;
 /// The responses that all such users have not received yet.
 const UNSENT_BYTES: usize = 256 << 20;
 
-/// The reads in progress at this node.
-pub(crate) struct Readers {
-    turns: Turns,
+/// The requests in progress at this node.
+pub(crate) struct Shares {
+    reads: Turns,
+    writes: Turns,
     unsent: Budget,
 }
 
-impl Default for Readers {
+impl Default for Shares {
     fn default() -> Self {
-        Self { turns: Turns::new(CONCURRENT_READS), unsent: Budget::new(UNSENT_BYTES) }
+        Self {
+            reads: Turns::new(CONCURRENT_READS),
+            writes: Turns::new(1),
+            unsent: Budget::new(UNSENT_BYTES),
+        }
     }
 }
 
-impl Readers {
-    /// Runs a handler in a turn of `user`, without occupying the runtime's workers.
+impl Shares {
+    /// Runs the handler of a write without occupying the runtime's workers. It holds the turn of `user` only
+    /// while it computes, so that writes can wait for Raft together.
+    pub(crate) async fn write(
+        &self,
+        user: &str,
+        handler: impl Future<Output = Response>,
+    ) -> Response {
+        let mut handler = pin!(handler);
+        loop {
+            let turn = self.writes.acquire(user).await;
+            let step =
+                poll_fn(|context| Poll::Ready(run_blocking(|| handler.as_mut().poll(context))));
+            if let Poll::Ready(response) = step.await {
+                return response;
+            }
+
+            drop(turn);
+            futures::pending!();
+        }
+    }
+
+    /// Runs the handler of a read in a turn of `user`, without occupying the runtime's workers.
     ///
     /// # Errors
     /// Fails with HTTP 503 if the user has left too many responses unread.
-    pub(crate) async fn run(
+    pub(crate) async fn read(
         &self,
         user: &Arc<str>,
         handler: impl Future<Output = Response>,
     ) -> Result<Response, ApiError> {
-        let _turn = self.turns.acquire(user).await;
+        let _turn = self.reads.acquire(user).await;
         let mut handler = pin!(handler);
         let response = poll_fn(|context| run_blocking(|| handler.as_mut().poll(context))).await;
 
@@ -79,11 +106,30 @@ impl AsRef<[u8]> for ChargedBody {
 mod tests {
     use super::*;
 
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn slow_write_blocks_no_other_user() {
+        let shares = Arc::new(Shares::default());
+        let both_running = Arc::new(std::sync::Barrier::new(2));
+
+        let mut writes = tokio::task::JoinSet::new();
+        for user in ["ann", "bob"] {
+            let shares = shares.clone();
+            let both_running = both_running.clone();
+            let handler = async move {
+                tokio::task::yield_now().await;
+                both_running.wait();
+                Response::default()
+            };
+            writes.spawn(async move { shares.write(user, handler).await });
+        }
+        writes.join_all().await;
+    }
+
     #[tokio::test]
     async fn unread_responses_leave_room_for_other_users() {
-        let readers = Readers { unsent: Budget::new(1000), ..Readers::default() };
+        let shares = Shares { unsent: Budget::new(1000), ..Shares::default() };
         let read = async |user: &str| {
-            readers.run(&user.into(), async { Response::new(Body::from(vec![0; 480])) }).await.ok()
+            shares.read(&user.into(), async { Response::new(Body::from(vec![0; 480])) }).await.ok()
         };
 
         let unread = read("ann").await.unwrap();
