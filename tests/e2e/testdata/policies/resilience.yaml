@@ -141,6 +141,7 @@
       - targetRef: {kind: MeshService, name: rpc}
         default: {unhealthyThreshold: 1, failTrafficOnPanic: true, grpc: {serviceName: stopped}}
   - type: MeshHealthCheck
+    name: serving
     spec:
       targetRef: {kind: MeshService, name: batch}
       to:

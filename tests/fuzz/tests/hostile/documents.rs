@@ -13,6 +13,10 @@ use crate::system::{HOSTILE_PREFIX, parse};
 const MAX_ITEMS: usize = 16_384;
 const MAX_SPEC_BYTES: usize = 1 << 20;
 
+/// What lengthens a text: delimiters of generated names, and costly parts of patterns, log formats and templates.
+const FILLERS: [&str; 10] =
+    ["a", "a", "|", "{a=b,", "_svc_1", "\0", r"(?i)[\S]", r"\pL{99}", "%REQ(a)%", "{{.Name}}"];
+
 /// Returns a document in mesh `default`. A policy comes from its schema, and may fail to be generated.
 pub(crate) fn generate(kind: Kind, generator: &mut Generator) -> Option<Document> {
     static SEEDS: LazyLock<Vec<Document>> = LazyLock::new(|| parse(include_str!("seeds.yaml")));
@@ -96,7 +100,7 @@ pub(crate) fn make_producer(document: &mut Document, service: &str) {
 pub(crate) fn enlarge(document: &mut Document, generator: &mut Generator) {
     let spec = Value::Object(document.spec.clone());
     let is_wanted: fn(&Value) -> bool = match generator.below(10) {
-        0 => Value::is_string,
+        0 | 4 => Value::is_string,
         1 => Value::is_object,
         2 | 3 => Value::is_number,
         _ => Value::is_array,
@@ -109,14 +113,15 @@ pub(crate) fn enlarge(document: &mut Document, generator: &mut Generator) {
 
     let pointer = generator.pick(&candidates);
     let part = spec.pointer(&pointer).expect("the pointer was collected from the spec");
+    let filler = generator.pick(&FILLERS);
     let mut size = match part {
         Value::Number(_) => u32::MAX as usize,
-        Value::String(_) => MAX_SPEC_BYTES / 2,
+        Value::String(_) => MAX_SPEC_BYTES / 2 / filler.len(),
         _ => MAX_ITEMS.min(MAX_SPEC_BYTES * 3 / 4 / part_bytes(part)),
     };
     while size > 1 {
         let mut larger = spec.clone();
-        *larger.pointer_mut(&pointer).expect("the spec is unchanged") = resized(part, size);
+        *larger.pointer_mut(&pointer).expect("the spec is unchanged") = resized(part, size, filler);
 
         let Value::Object(spec) = larger else { return };
         let larger = Document { spec, ..document.clone() };
@@ -151,7 +156,7 @@ fn collect_pointers(
     }
 }
 
-fn resized(part: &Value, size: usize) -> Value {
+fn resized(part: &Value, size: usize, filler: &str) -> Value {
     match part {
         Value::Array(items) => {
             let mut items = Vec::from_iter(items.iter().cycle().take(size).cloned());
@@ -164,7 +169,7 @@ fn resized(part: &Value, size: usize) -> Value {
             let added = (0..size).map(|number| (format!("key-{number}"), json!("value")));
             fields.clone().into_iter().chain(added).collect()
         }
-        Value::String(text) => format!("{text}{}", "a".repeat(size)).into(),
+        Value::String(text) => format!("{text}{}", filler.repeat(size)).into(),
         _ => size.into(),
     }
 }
