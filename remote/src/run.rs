@@ -205,7 +205,8 @@ fn api(
     zone.api.get_or_init(|| Arc::downgrade(&api));
     zone.mirroring.register_metrics(metrics);
     expiry::monitor(&api, metrics, tasks);
-    tasks.spawn("pods", pods::run(zone.clone(), api.clone()));
+    tasks.spawn("pods", pods::follow(zone.clone()));
+    tasks.spawn("importer", pods::import(zone.clone(), api.clone()));
     let kds_routes = match zone.role {
         Role::Standalone(_) => adopt::standalone_router(),
         _ => adopt::router(zone.clone(), sync_state),

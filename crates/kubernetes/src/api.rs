@@ -75,7 +75,7 @@ impl Type {
     ) -> anyhow::Result<Option<Value>> {
         let object = self.lenient_api(client, namespace).get_opt(name).await;
         let object = object.with_context(|| format!("failed to get {} {name}", self.kind()))?;
-        Ok(object.map(|Lenient(object)| serde_json::to_value(object)).transpose()?)
+        Ok(object.map(Lenient::into_object).map(serde_json::to_value).transpose()?)
     }
 }
 
@@ -116,6 +116,21 @@ pub(crate) fn switch(value: &str) -> Option<bool> {
 /// Splits a comma-separated annotation.
 pub(crate) fn split(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// The longest annotation that is evaluated. Kubernetes allows eight times as much.
+const MAX_ANNOTATION_BYTES: usize = 32 << 10;
+
+/// An annotation that is too long to evaluate.
+#[derive(Debug, thiserror::Error)]
+#[error("has {0} bytes, but the limit is {MAX_ANNOTATION_BYTES}")]
+pub(crate) struct AnnotationTooLong(usize);
+
+pub(crate) fn check_length(annotation: &str) -> Result<(), AnnotationTooLong> {
+    if annotation.len() > MAX_ANNOTATION_BYTES {
+        return Err(AnnotationTooLong(annotation.len()));
+    }
+    Ok(())
 }
 
 /// Parses and validates the annotation `kuma.io/reachable-backends`. Returns null if it is empty.

@@ -13,7 +13,7 @@ use higuma_model::{
 };
 use serde_json::{Value, json};
 
-use crate::api::{port, reachable_backends, split, switch};
+use crate::api::{check_length, port, reachable_backends, split, switch};
 use crate::cluster::Cluster;
 use crate::objects::{
     ALLOWED_SERVICES, PROTOCOLS, Pod, SERVICE_NAME, Service, ServicePort, protocol,
@@ -274,7 +274,8 @@ struct Exposed {
 
 impl Builder<'_> {
     fn annotation(&self, name: &str) -> &str {
-        self.pod.annotations.get(name).map_or("", String::as_str)
+        let value = self.pod.annotations.get(name);
+        value.filter(|value| check_length(value).is_ok()).map_or("", String::as_str)
     }
 
     fn labels(&self) -> Labels {
@@ -462,6 +463,13 @@ impl Builder<'_> {
     }
 
     fn transparent_proxying(&mut self) -> Value {
+        // The injector does not see the annotations that are added to a running pod.
+        for (name, value) in &self.pod.annotations {
+            if let Err(error) = check_length(value) {
+                self.problems.push(format!("{name} is ignored: it {error}"));
+            }
+        }
+
         let has_ipv6 = self.pod.addresses.iter().any(|address| address.is_ipv6());
         let is_dual = has_ipv6 && self.annotation(IP_FAMILY_MODE) != "ipv4";
         let mut settings = json!({

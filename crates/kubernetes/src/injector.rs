@@ -225,7 +225,10 @@ async fn validate(State(injector): State<Arc<Injector>>, review: Review) -> Revi
         let (placement, name) = (&injector.placement, &request.kind.kind);
         let namespace = request.namespace.as_deref().unwrap_or_default();
         let Ok(kind) = name.parse::<Kind>() else {
-            pod::check_patch(&object)?;
+            // A tenant's patch is never used, so it is not parsed either.
+            if namespace == placement.namespace || placement.is_system(namespace) {
+                pod::check_patch(&object)?;
+            }
             let is_used = namespace == placement.namespace || placement.role == Role::Global;
             let warning =
                 format!("a {name} takes effect only in namespace {}", placement.namespace);

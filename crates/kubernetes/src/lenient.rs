@@ -20,12 +20,32 @@ const MAX_DEPTH: usize = 64;
 
 /// An object without its `managedFields`, and without what is nested too deeply.
 #[derive(Debug, Clone)]
-pub(crate) struct Lenient(pub(crate) DynamicObject);
+pub(crate) struct Lenient {
+    /// Only the resource version, which a watch needs.
+    metadata: ObjectMeta,
+    /// A parsed object can take sixty times as much memory, which is too much for a whole page of a list.
+    json: String,
+}
+
+impl Lenient {
+    pub(crate) fn new(object: &DynamicObject) -> Self {
+        let resource_version = object.metadata.resource_version.clone();
+        Self {
+            metadata: ObjectMeta { resource_version, ..ObjectMeta::default() },
+            json: serde_json::to_string(object).expect("invariant: all keys are strings"),
+        }
+    }
+
+    pub(crate) fn into_object(self) -> DynamicObject {
+        serde_json::from_str(&self.json).expect("invariant: it is a serialized object")
+    }
+}
 
 impl<'de> Deserialize<'de> for Lenient {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let value = Pruned { depth: 0, is_metadata: false }.deserialize(deserializer)?;
-        serde_json::from_value(value).map(Self).map_err(D::Error::custom)
+        let object = serde_json::from_value(value).map_err(D::Error::custom)?;
+        Ok(Self::new(&object))
     }
 }
 
@@ -50,11 +70,11 @@ impl Resource for Lenient {
     }
 
     fn meta(&self) -> &ObjectMeta {
-        &self.0.metadata
+        &self.metadata
     }
 
     fn meta_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.0.metadata
+        &mut self.metadata
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::{BoxFuture, select_all};
-use futures::{FutureExt as _, StreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use higuma_model::{Backoff, Kind, Role};
 use higuma_serve::Readiness;
 use kube::Client;
@@ -28,8 +28,7 @@ use crate::token::ISSUER_FIELD;
 use crate::{crd, manifest};
 use usage::Usage;
 
-/// Objects per page of a list. A page is in memory as JSON, at about 50 kB for each pod, and up to 10 MB
-/// for a tenant's largest objects.
+/// Objects per page of a list. A page is in memory as text, at up to 3 MB for each of a tenant's objects.
 const PAGE_SIZE: u32 = 25;
 /// Interval between attempts to fetch an object that its namespace had no room for.
 const OMITTED_INTERVAL: Duration = Duration::from_secs(1);
@@ -129,7 +128,7 @@ impl Watcher {
                 event = events.next() => event.expect("invariant: a watcher never ends"),
                 object = &mut fitting, if watching_since.is_some() => {
                     fitting = self.fetch_fitting(&of).boxed();
-                    Ok(Event::Apply(Lenient(object)))
+                    Ok(Event::Apply(Lenient::new(&object)))
                 }
             };
             let event = match event {
@@ -164,7 +163,8 @@ impl Watcher {
                     self.usage().release_all(of.kind());
                     continue;
                 }
-                Event::InitApply(Lenient(object)) => {
+                Event::InitApply(object) => {
+                    let object = object.into_object();
                     let key = T::key(&object);
                     listed.set(key, self.retain(&of, object));
                     continue;
@@ -176,9 +176,12 @@ impl Watcher {
                     watching_since = Some(Instant::now());
                     continue;
                 }
-                Event::Apply(Lenient(object)) => (T::key(&object), self.retain(&of, object)),
-                Event::Delete(Lenient(object)) => {
-                    let key = T::key(&object);
+                Event::Apply(object) => {
+                    let object = object.into_object();
+                    (T::key(&object), self.retain(&of, object))
+                }
+                Event::Delete(object) => {
+                    let key = T::key(&object.into_object());
                     self.usage().release(of.kind(), &key);
                     (key, Entry::Absent)
                 }
@@ -218,8 +221,11 @@ impl Watcher {
                 // The key of an EndpointSlice starts with its Service.
                 let name = name.rsplit('/').next().unwrap_or(name);
                 let api = of.lenient_api(&self.client, namespace);
-                if let Ok(Ok(Lenient(object))) =
-                    tokio::time::timeout(REQUEST_TIMEOUT, api.get(name)).await
+                if let Ok(Ok(object)) = tokio::time::timeout(
+                    REQUEST_TIMEOUT,
+                    api.get(name).map_ok(Lenient::into_object),
+                )
+                .await
                     && next() == Some((key.clone(), object.metadata.resource_version.clone()))
                 {
                     return object;

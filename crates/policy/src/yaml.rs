@@ -8,6 +8,8 @@ use crate::violation::excerpt;
 const MAX_EXPANSION: usize = 4;
 /// Allowance for the implicit nodes of a very short text.
 const MIN_BUDGET: usize = 16;
+/// The parser copies the content of each merge key, once for each level of nesting.
+const MAX_MERGE_KEYS: usize = 4;
 
 /// The reason that a text cannot be parsed. It follows the name of a field.
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +31,8 @@ pub fn parse_yaml(text: &str) -> Result<Value, InvalidYaml> {
         strict_booleans: true,
         budget: serde_saphyr::budget! {
             max_nodes: MIN_BUDGET + MAX_EXPANSION * separators(text),
+            max_merge_keys: MAX_MERGE_KEYS,
+            max_recorded_anchor_events: MIN_BUDGET + 2 * MAX_EXPANSION * separators(text),
             max_total_scalar_bytes: MAX_EXPANSION * length,
         },
     };
@@ -40,6 +44,13 @@ pub fn parse_yaml(text: &str) -> Result<Value, InvalidYaml> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn limits_merge_keys() {
+        let nested = |depth| format!("{}{{a: 1}}{}", "{<<: ".repeat(depth), "}".repeat(depth));
+        assert_eq!(parse_yaml(&nested(MAX_MERGE_KEYS)).unwrap()["a"], 1);
+        assert!(parse_yaml(&nested(MAX_MERGE_KEYS + 1)).is_err());
+    }
 
     #[test]
     fn aliases_cannot_multiply_a_text() {

@@ -3,7 +3,7 @@
 //! A pod's proxy is registered because it has a stream, as on a VM. The API server only tells what the
 //! proxy is, and the last known state stays in effect while it is down.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use higuma_kubernetes::{Cluster, Importer, PodError, Target, Watcher};
 use higuma_model::spec::DataplaneInsight;
-use higuma_model::{Kind, QuotaExceeded, Rejection, Resource, Snapshot, quota_remedy};
+use higuma_model::{Key, Kind, QuotaExceeded, Rejection, Resource, Snapshot, quota_remedy};
 use higuma_rest::{Api, stateful_set};
-use higuma_serve::{Readiness, Tasks};
+use higuma_serve::{Readiness, Tasks, run_blocking};
 use higuma_store::Store;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -55,18 +55,23 @@ pub(crate) async fn watch(
     Ok(Some(watcher))
 }
 
-/// Runs until the zone stops.
-pub(crate) async fn run(zone: Arc<Zone>, api: Arc<Api>) -> anyhow::Result<()> {
-    let run = async {
-        let Some(watcher) = &zone.kubernetes else { return std::future::pending().await };
-        zone.start.wait().await;
-        tokio::select! {
-            never = follow_pods(&zone, watcher) => never,
-            never = lead(&zone, watcher, &api) => never,
-        }
-    };
-    zone.stop.run_until_cancelled(run).await;
+/// Keeps the connected proxies in line with their pods, until the zone stops.
+pub(crate) async fn follow(zone: Arc<Zone>) -> anyhow::Result<()> {
+    zone.stop.run_until_cancelled(async { follow_pods(&zone, started(&zone).await).await }).await;
     Ok(())
+}
+
+/// Imports objects whenever this replica leads, until the zone stops. It must not wait for [`follow`].
+pub(crate) async fn import(zone: Arc<Zone>, api: Arc<Api>) -> anyhow::Result<()> {
+    zone.stop.run_until_cancelled(async { lead(&zone, started(&zone).await, &api).await }).await;
+    Ok(())
+}
+
+/// Waits until the zone has started. Never returns outside Kubernetes.
+async fn started(zone: &Zone) -> &Watcher {
+    let Some(watcher) = &zone.kubernetes else { return std::future::pending().await };
+    zone.start.wait().await;
+    watcher
 }
 
 /// Fails if the caller is a pod that no longer defines a proxy, and so has no identity to renew.
@@ -82,7 +87,6 @@ pub(super) fn check_current(zone: &Zone, caller: &Principal) -> Result<(), Statu
     }
 }
 
-/// Keeps the connected proxies in line with their pods.
 async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
     let mut clusters = watcher.cluster();
     let mut tables = zone.connected.watch();
@@ -90,53 +94,101 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
 
     let mut previous_cluster = Cluster::default();
     let mut previous_table = ProxyTable::default();
+    let mut previous_time = Instant::now();
     // The terminating pods whose readiness depends on the store, and when each stops waiting.
-    let mut waiting = BTreeMap::new();
+    let mut waiting = BTreeMap::<Key, Instant>::new();
     let mut over_quota = BTreeSet::new();
+    let mut queue = NamespaceQueue::default();
     let mut next_retry = Instant::now();
 
     loop {
-        snapshots.mark_unchanged();
         let cluster = clusters.borrow_and_update().clone();
         let table = tables.borrow_and_update().clone();
         let now = Instant::now();
-        let deadlines = std::mem::take(&mut waiting);
 
         let mut keys = cluster.changed_proxies(&previous_cluster);
         // A new stream may have been verified against an earlier state.
         keys.extend(table.changed_since(&previous_table));
-        keys.extend(deadlines.keys().cloned());
+        let has_new_snapshot = snapshots.borrow_and_update().has_changed();
+        for (key, deadline) in &waiting {
+            if has_new_snapshot || (previous_time..=now).contains(deadline) {
+                keys.insert(key.clone());
+            }
+        }
         if now >= next_retry {
             keys.append(&mut over_quota);
             next_retry = now + QUOTA_RETRY_INTERVAL;
         }
+        queue.extend(keys);
 
-        for proxy in keys.iter().filter_map(|key| table.get(key)) {
-            let key = proxy.verified.key();
-            let deadline = deadlines.get(key).copied().unwrap_or(now + REPLACEMENT_TIMEOUT);
-            match refresh(zone, proxy, now < deadline) {
-                PodState::Settled => {}
-                PodState::AwaitsReplacement => {
-                    waiting.insert(key.clone(), deadline);
-                }
-                PodState::OverQuota => {
-                    over_quota.insert(key.clone());
+        run_blocking(|| {
+            for key in queue.next_round() {
+                let deadline = waiting.remove(&key).unwrap_or(now + REPLACEMENT_TIMEOUT);
+                let Some(proxy) = table.get(&key) else { continue };
+                match refresh(zone, proxy, now < deadline) {
+                    PodState::Settled => {}
+                    PodState::AwaitsReplacement => {
+                        waiting.insert(key, deadline);
+                    }
+                    PodState::OverQuota => {
+                        over_quota.insert(key);
+                    }
                 }
             }
-            tokio::task::consume_budget().await;
-        }
+        });
         previous_cluster = cluster;
         previous_table = table;
+        previous_time = now;
 
         let next = waiting.values().copied().filter(|deadline| now < *deadline).min();
         // Neither sender is dropped before the zone.
         tokio::select! {
             _ = clusters.changed() => {}
             _ = tables.changed() => {}
-            Ok(()) = snapshots.changed(), if !waiting.is_empty() => {}
+            Ok(()) = snapshots.changed(), if !waiting.is_empty() => snapshots.mark_changed(),
+            () = tokio::task::yield_now(), if !queue.is_empty() => {}
             () = sleep_until(next.unwrap_or(now)), if next.is_some() => {}
             () = sleep_until(next_retry), if !over_quota.is_empty() => {}
         }
+    }
+}
+
+/// The proxies to derive again. Namespaces take turns, because each decides how often its pods change.
+#[derive(Default)]
+struct NamespaceQueue {
+    by_namespace: BTreeMap<String, VecDeque<Key>>,
+    queued: BTreeSet<Key>,
+}
+
+impl NamespaceQueue {
+    /// How many proxies of one namespace a round has.
+    const BATCH_SIZE: usize = 8;
+
+    fn is_empty(&self) -> bool {
+        self.queued.is_empty()
+    }
+
+    fn extend(&mut self, keys: impl IntoIterator<Item = Key>) {
+        for key in keys {
+            if self.queued.insert(key.clone()) {
+                let (_, namespace) = key.name().rsplit_once('.').unwrap_or_default();
+                self.by_namespace.entry(namespace.to_owned()).or_default().push_back(key);
+            }
+        }
+    }
+
+    /// Removes the oldest proxies of each namespace.
+    fn next_round(&mut self) -> Vec<Key> {
+        let mut round = Vec::new();
+        for keys in self.by_namespace.values_mut() {
+            round.extend(keys.drain(..keys.len().min(Self::BATCH_SIZE)));
+        }
+
+        self.by_namespace.retain(|_, keys| !keys.is_empty());
+        for key in &round {
+            self.queued.remove(key);
+        }
+        round
     }
 }
 
@@ -264,4 +316,22 @@ fn is_offline(proxy: &Resource, snapshot: &Snapshot) -> bool {
     let insight = snapshot.get(&insight_key(&proxy.key));
     let insight = insight.and_then(|insight| insight.decode::<DataplaneInsight>().ok());
     proxy.is_silent() || insight.is_some_and(|it| it.subscriptions.iter().all(|it| !it.is_open()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_namespace_delays_another_by_one_batch() {
+        let key = |name: &str| Key::new(Kind::Dataplane, "default", name);
+        let busy = || (0..100).map(|number| key(&format!("{number}.evil")));
+        let mut queue = NamespaceQueue::default();
+        queue.extend(busy());
+        queue.extend([key("web.shop")]);
+        assert_eq!(queue.next_round()[NamespaceQueue::BATCH_SIZE..], [key("web.shop")]);
+
+        queue.extend(busy());
+        assert_eq!(queue.next_round()[0], key("8.evil"), "a queued proxy keeps its place");
+    }
 }

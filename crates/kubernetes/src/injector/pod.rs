@@ -8,7 +8,7 @@ use higuma_serve::flags;
 use serde_json::{Value, json};
 
 use super::probes::{self, PROBE_PORT};
-use crate::api::{items, reachable_backends, split, switch, text};
+use crate::api::{check_length, items, reachable_backends, split, switch, text};
 use crate::dataplane::{
     DIRECT_ACCESS, EXCLUDE_INBOUND_PORTS, GATEWAY, IP_FAMILY_MODE, PROXY_LABEL, REACHABLE_BACKENDS,
     REACHABLE_SERVICES,
@@ -55,7 +55,7 @@ const ANNOTATIONS: [(&str, Check, &str); 24] = [
     (REACHABLE_SERVICES, ANY, ""),
     (REACHABLE_BACKENDS, ANY, ""),
     (CONTAINER_PATCHES, ANY, ""),
-    (ENV_VARS, (|list| variables(list).all(|it| it.is_some()), "a list such as A=1;B=2"), ""),
+    (ENV_VARS, (are_variables, "a list such as A=1;B=2, with at most 64 variables"), ""),
     (PROBE_PROXY_PORT, (is_port, "a port; to keep a probe as it is, exclude its port"), ""),
     (BUILTIN_DNS, SWITCH, ""),
     (WAIT_FOR_DRAIN, SWITCH, ""),
@@ -101,6 +101,11 @@ fn is_port_range(text: &str) -> bool {
 
 fn is_network(text: &str) -> bool {
     text.parse::<ipnet::IpNet>().is_ok() || text.parse::<std::net::IpAddr>().is_ok()
+}
+
+fn are_variables(list: &str) -> bool {
+    const MAX_VARIABLES: usize = 64;
+    variables(list).count() <= MAX_VARIABLES && variables(list).all(|variable| variable.is_some())
 }
 
 fn variables(list: &str) -> impl Iterator<Item = Option<(&str, &str)>> {
@@ -161,6 +166,7 @@ pub(super) fn check_annotations(pod: &Value) -> Result<Vec<String>> {
     for (name, value) in pod["metadata"]["annotations"].as_object().into_iter().flatten() {
         match ANNOTATIONS.iter().find(|(known, ..)| known == name) {
             Some((_, (is_valid, expected), _)) => {
+                check_length(text(value)).with_context(|| format!("annotation {name}"))?;
                 ensure!(is_valid(text(value)), "annotation {name}: expected {expected}");
             }
             None if name == INJECTION_LABEL => warnings.push(format!("{name} must be a label")),

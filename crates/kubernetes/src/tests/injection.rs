@@ -50,6 +50,12 @@ fn pod_that_cannot_work_in_the_mesh_is_rejected() {
         (&none, &json!({"readinessProbe": {"tcpSocket": {"port": "grpc"}}}), "has no port"),
         (&annotated("traffic.kuma.io/exclude-inbound-ports", "9-1"), &none, "expected ports"),
         (&annotated("kuma.io/reachable-backends", "refs: [{kind: Pod}]"), &none, "kind"),
+        (
+            &annotated("kuma.io/reachable-backends", &" ".repeat(40_000)),
+            &none,
+            "the limit is 32768",
+        ),
+        (&annotated("kuma.io/sidecar-env-vars", &"A=1;".repeat(65)), &none, "at most 64"),
     ] {
         let actual = format!("{:#}", inject(changes, container).unwrap_err());
         assert!(actual.contains(error), "{actual}");
