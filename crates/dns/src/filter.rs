@@ -14,7 +14,7 @@ use std::time::Duration;
 use hickory_proto::op::{Message, MessageType, Metadata, ResponseCode};
 use hickory_proto::rr::{RData, Record, RecordType};
 use higuma_model::capability::is_local_address;
-use higuma_model::hostname::FilteredName;
+use higuma_model::hostname::{FilteredName, MAX_FILTERED_ADDRESSES};
 use tokio::net::UdpSocket;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
@@ -29,8 +29,6 @@ const MESH_LIMITS: Limits = Limits { lookups: 64, queries: 2048 };
 /// Envoy has retried a query by then.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 const MAX_QUERY_BYTES: usize = 1232;
-/// Keeps a response within the payload size that Envoy advertises.
-const MAX_ADDRESSES: usize = 32;
 /// Envoy refreshes names at its own interval.
 const TTL_S: u32 = 5;
 
@@ -131,7 +129,7 @@ impl FilteringResolver {
             }
             records.push(Record::from_rdata(question.name().clone(), TTL_S, RData::from(ip)));
         }
-        records.truncate(MAX_ADDRESSES);
+        records.truncate(MAX_FILTERED_ADDRESSES);
         Ok(records)
     }
 

@@ -23,6 +23,9 @@ impl prost::Name for Hostname {
 
 const FILTERED_SUFFIX: &str = ".higuma";
 
+/// How many addresses an agent returns for a [`filtered_name`]. They fit in the payload that Envoy advertises.
+pub const MAX_FILTERED_ADDRESSES: usize = 32;
+
 /// Returns the name under which Envoy resolves a `host` of a mesh that must not lead to a local address.
 /// The agent, which is Envoy's name server, omits such addresses.
 pub fn filtered_name(host: &str, mesh: &str) -> String {

@@ -96,6 +96,8 @@ pub(crate) struct References {
     pub(crate) is_placeholder: bool,
     /// Whether this is a cluster that Envoy acknowledges only after its first health checks.
     pub(crate) has_health_check: bool,
+    /// See [`ListenerPlan::has_producer_timeouts`](crate::plan::ListenerPlan).
+    pub(crate) has_producer_timeouts: bool,
     /// For an HTTP listener, the size of the access logs in its plan.
     pub(crate) log_bytes: usize,
     /// For a placeholder, the route or filter that the retained listener may subscribe to.

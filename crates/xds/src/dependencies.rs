@@ -11,7 +11,8 @@ use crate::config::{ResourceType, ResourceUpdate};
 use crate::envoy;
 use crate::patch::{self, Patched};
 use crate::plan::{
-    self, BoundOutbound, ClusterPlan, Discarded, HostnamePlan, InboundLayout, ProxyPlan, WholeProxy,
+    self, Address, BoundOutbound, ClusterPlan, Discarded, HostnamePlan, InboundLayout, ProxyPlan,
+    WholeProxy,
 };
 use crate::proxy::{Problem, Proxy, ProxyKind};
 use crate::world::{Endpoints, ServiceKey, SniRoute, World, lookup_key};
@@ -34,6 +35,8 @@ pub struct PlanState {
     _hostnames: Box<[Shared<HostnamePlan>]>,
     pub(crate) whole: Option<Arc<WholeProxy>>,
     pub(crate) inbounds: Box<[InboundLayout]>,
+    /// See [`ProxyPlan::zone_proxies`].
+    zone_proxies: Box<[Address]>,
     pub(crate) patched: Box<[Patched]>,
     /// See [`ProxyPlan::rejected`].
     pub(crate) rejected: BTreeSet<Arc<str>>,
@@ -41,6 +44,12 @@ pub struct PlanState {
     needs_replan: bool,
     has_direct_access: bool,
     exceeds_quota: bool,
+}
+
+impl PlanState {
+    pub fn outbound_count(&self) -> usize {
+        self.outbounds.len()
+    }
 }
 
 impl Dependencies {
@@ -55,6 +64,7 @@ impl Dependencies {
             _hostnames: plan.hostnames.as_slice().into(),
             whole: plan.whole.clone(),
             inbounds: plan.inbounds.as_slice().into(),
+            zone_proxies: plan.zone_proxies.as_slice().into(),
             patched: Box::default(),
             rejected: plan.rejected.clone(),
             exceeds_quota: plan.exceeds_quota,
@@ -93,15 +103,19 @@ impl World {
             return (!service.facts.is_remote).then(Vec::new);
         }
         if proxy.kind == ProxyKind::Ingress {
-            let encode =
-                |route: &Arc<SniRoute>| route.problems.is_empty().then(|| update(&route.endpoints));
+            let encode = |route: &Arc<SniRoute>| {
+                route
+                    .problems
+                    .is_empty()
+                    .then(|| update(&route.endpoints.without(&state.zone_proxies)))
+            };
             return service.sni_routes().iter().map(encode).collect();
         }
         let clusters = state.outbounds.iter().flat_map(|bound| &bound.outbound.clusters);
         let dataplane = self.mesh(mesh)?.dataplanes.get(&proxy.key)?;
         let encode = |(to, cluster): &(Destination, Shared<ClusterPlan>)| {
             let subset = service.subset(&to.tags);
-            let endpoints = subset.endpoints_for(service, cluster.preference(dataplane));
+            let endpoints = cluster.endpoints(service, &subset, dataplane);
             subset.problems.is_empty().then(|| update(&endpoints))
         };
         clusters
@@ -164,9 +178,8 @@ impl World {
 
                 let may_be_charged = state.needs_replan && !service.shares_subset(&to.tags);
                 if !may_be_charged && outbound.can_reach(mesh, service) {
-                    let endpoints = service
-                        .subset(&to.tags)
-                        .endpoints_for(service, cluster.preference(dataplane));
+                    let endpoints =
+                        cluster.endpoints(service, &service.subset(&to.tags), dataplane);
                     updates.push((ResourceType::Endpoints, envoy::endpoints(&endpoints)));
                 }
             }

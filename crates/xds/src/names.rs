@@ -17,6 +17,8 @@ pub(crate) const RBAC_FILTER: &str = "envoy.filters.network.rbac";
 /// The name of a cluster that never exists.
 pub(crate) const NO_BACKEND: &str = "no-backend|";
 
+const MIRROR_SUFFIX: &str = "|mirror";
+
 /// The longest SNI that TLS clients send and Envoy accepts.
 pub(crate) const MAX_SNI_BYTES: usize = 255;
 
@@ -70,6 +72,15 @@ pub(crate) fn backend(destination: Option<&Destination>) -> String {
     }
 }
 
+/// Returns the name of the cluster for the requests that are mirrored to the endpoints of `cluster`.
+pub(crate) fn mirror(cluster: &str) -> String {
+    format!("{cluster}{MIRROR_SUFFIX}")
+}
+
+pub(crate) fn is_mirror(cluster: &str) -> bool {
+    cluster.ends_with(MIRROR_SUFFIX)
+}
+
 /// Returns the cluster name of an OpenTelemetry collector.
 pub(crate) fn collector(Collector { host, port, protocol, .. }: &Collector) -> String {
     let kind = match protocol {
@@ -83,6 +94,10 @@ pub(crate) fn collector(Collector { host, port, protocol, .. }: &Collector) -> S
 /// Returns a listener's name, which also appears in its stats.
 pub(crate) fn listener(is_inbound: bool, (host, port): (IpAddr, u16)) -> String {
     format!("{}:{host}:{port}", if is_inbound { "inbound" } else { "outbound" })
+}
+
+pub(crate) fn is_outbound_listener(name: &str) -> bool {
+    name.starts_with("outbound:")
 }
 
 /// Returns the label, in endpoint metadata, of the instances that have all of `tags`.

@@ -31,6 +31,8 @@ pub struct Proxy {
     pub system_roots: Option<Arc<str>>,
     /// The address of its Kubernetes node.
     pub node_address: Option<IpAddr>,
+    /// For an ingress or an egress, the connections that its limit of open files allows.
+    pub max_connections: Option<u32>,
     pub patches: PatchStatus,
     pub rejected: RejectedServices,
     pub host: HostPolicy,
@@ -85,6 +87,7 @@ impl Proxy {
             unwritable_logs: BTreeSet::new(),
             system_roots: None,
             node_address: None,
+            max_connections: None,
             patches: PatchStatus::default(),
             rejected: RejectedServices::default(),
             host: HostPolicy::UNRESTRICTED,

@@ -70,8 +70,20 @@ impl ConnectedProxy {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ProxyTable {
     by_key: OrdMap<Key, Arc<ConnectedProxy>>,
-    /// The holder of each address. A leaving proxy holds none.
-    addresses: OrdMap<Address, Key>,
+    /// The holder of each address in each mesh, so that a claim locks no other mesh out. A leaving proxy holds none.
+    addresses: OrdMap<Claim, Key>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Claim {
+    address: Address,
+    mesh: Arc<str>,
+}
+
+impl Claim {
+    fn new(proxy: &Key, address: Address) -> Self {
+        Self { address, mesh: proxy.mesh().into() }
+    }
 }
 
 impl ProxyTable {
@@ -86,7 +98,7 @@ impl ProxyTable {
     pub(crate) fn insert(&mut self, key: Key, proxy: ConnectedProxy) {
         self.remove(&key);
         for address in proxy.addresses.iter().filter(|_| !proxy.leaving) {
-            self.addresses.insert(*address, key.clone());
+            self.addresses.insert(Claim::new(&key, *address), key.clone());
         }
         self.by_key.insert(key, Arc::new(proxy));
     }
@@ -99,16 +111,18 @@ impl ProxyTable {
     fn free_addresses(&mut self, key: &Key) {
         let addresses = self.get(key).map(|proxy| proxy.addresses.clone());
         for address in addresses.iter().flat_map(|addresses| addresses.iter()) {
-            if self.addresses.get(address) == Some(key) {
-                self.addresses.remove(address);
+            let claim = Claim::new(key, *address);
+            if self.addresses.get(&claim) == Some(key) {
+                self.addresses.remove(&claim);
             }
         }
     }
 
     /// Finds a proxy other than `key` that holds one of the addresses.
     fn holder(&self, key: &Key, addresses: &[Address]) -> Option<(Address, &Key)> {
-        let existing =
-            addresses.iter().filter_map(|address| Some((*address, self.addresses.get(address)?)));
+        let existing = addresses.iter().filter_map(|address| {
+            Some((*address, self.addresses.get(&Claim::new(key, *address))?))
+        });
         existing.into_iter().find(|(_, holder)| *holder != key)
     }
 

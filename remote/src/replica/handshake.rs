@@ -29,6 +29,8 @@ pub(crate) const SYSTEM_ROOTS_KEY: &str = "higuma.system-roots";
 pub(crate) const NODE_ADDRESS_KEY: &str = "higuma.node-address";
 /// What the operator of the proxy's host lets policies do. Older agents do not send it.
 const CAPABILITIES_KEY: &str = "higuma.capabilities";
+/// How many connections an ingress or an egress accepts.
+const MAX_CONNECTIONS_KEY: &str = "higuma.max-connections";
 
 /// No policy can have a longer path.
 pub(super) const MAX_LOG_PATH_BYTES: usize = 1024;
@@ -144,6 +146,8 @@ pub(super) fn describe(node: &Node, key: Key, zone: &Zone) -> Proxy {
             .filter(|it| it.len() <= MAX_LOG_PATH_BYTES)
             .map(Into::into),
         node_address: metadata_str(node, NODE_ADDRESS_KEY).and_then(|it| it.parse().ok()),
+        max_connections: metadata_str(node, MAX_CONNECTIONS_KEY)
+            .and_then(|count| count.parse().ok()),
         ..Proxy::new(key, zone.name.clone())
     }
 }

@@ -4,6 +4,7 @@
 //! removes the proxy from the connected set.
 
 mod certificate;
+mod pacing;
 mod quota;
 
 use std::collections::VecDeque;
@@ -35,6 +36,7 @@ use crate::replica::pods;
 use crate::replica::verified::{VerifiedProxy, VerifyError};
 use crate::view::View;
 use crate::zone::{PARTITIONED, Zone, now, random};
+use pacing::Pacer;
 use quota::{QueuedPlan, TooExpensive};
 
 /// Maximum faults kept per proxy. The first few are enough to diagnose it.
@@ -74,6 +76,7 @@ pub(crate) struct ProxyStream {
     session: Session,
     plan: PlanState,
     footprint: Footprint,
+    pacer: Pacer,
     queued: Option<QueuedPlan>,
     /// Whether a change may have made the queued plan's reduction unnecessary.
     is_reduction_outdated: bool,
@@ -163,6 +166,7 @@ impl ProxyStream {
             inbound,
             session: Session::new(),
             plan: PlanState::default(),
+            pacer: Pacer::new(),
             queued: None,
             is_reduction_outdated: false,
             urgent_deadline: None,
@@ -195,6 +199,8 @@ impl ProxyStream {
             if let Some(response) = self.out.pop_front() {
                 self.zone.metrics.sent(&response.type_url);
                 self.agent.on_response();
+                self.pacer
+                    .record(self.session.take_drained_outbounds(), self.plan.outbound_count());
                 return Some(Ok(response));
             }
 
@@ -225,11 +231,18 @@ impl ProxyStream {
                         tokio::task::yield_now().await;
                     }
                 }
-                turn = quota::next_turn(&mut self.queued) => self.run_plan(&turn),
+                turn = quota::next_turn(&mut self.queued) => {
+                    if let Err(status) = self.run_plan(&turn) {
+                        return Some(Err(status));
+                    }
+                }
                 Some(()) = urgent_timer => self.send_urgent_updates().await,
                 query = self.agent.next_query() => return Some(Ok(query)),
                 _ = self.credential_timer.tick() => {
                     if let Err(status) = self.reauthenticate() {
+                        return Some(Err(status));
+                    }
+                    if let Err(status) = pods::check_current(&self.zone, self.verified.principal()) {
                         return Some(Err(status));
                     }
                     if let Err(status) = self.renew() {
@@ -250,7 +263,6 @@ impl ProxyStream {
         if !principal.covers_stored(&snapshot) {
             return Err(register_status(RegisterError::NotCovered(self.proxy.key.clone())));
         }
-        pods::check_current(&self.zone, principal)?;
         let (Some(credential), None) = (principal.credential(), &self.authn_error) else {
             return Ok(());
         };

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use rustix::process::{Resource, getrlimit};
 use serde_json::{Value, json};
 
 use super::Request;
@@ -53,6 +54,9 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
         );
         metadata.extend(request.metrics.map(|addr| ("higuma.metrics".to_owned(), json!(addr))));
     }
+    if request.dataplane.is_none() {
+        limit_connections(config);
+    }
     let Some(services) = config.pointer_mut("/dynamicResources/adsConfig/grpcServices") else {
         return;
     };
@@ -75,6 +79,27 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
                 "explicitHttpConfig": {"http2ProtocolOptions": {}},
             }},
         });
+    }
+}
+
+/// Makes an ingress or an egress reject the connections that it has no files for, because Envoy would crash.
+fn limit_connections(config: &mut Value) {
+    // Each connection takes two. The rest are for health checks and idle upstream connections.
+    const FILES_PER_CONNECTION: u64 = 3;
+
+    let Some(files) = getrlimit(Resource::Nofile).maximum else { return };
+    let connections = (files / FILES_PER_CONNECTION).to_string();
+    let monitor = json!({
+        "name": "envoy.resource_monitors.global_downstream_max_connections",
+        "typedConfig": {
+            "@type": "type.googleapis.com/envoy.extensions.resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig",
+            "maxActiveDownstreamConnections": connections,
+        },
+    });
+    config["overloadManager"] = json!({"resourceMonitors": [monitor]});
+    config["admin"]["ignoreGlobalConnLimit"] = true.into();
+    if let Some(Value::Object(metadata)) = config.pointer_mut("/node/metadata") {
+        metadata.insert("higuma.max-connections".to_owned(), connections.into());
     }
 }
 

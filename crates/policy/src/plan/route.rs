@@ -97,6 +97,15 @@ impl RoutePlan {
         self.rule.as_ref().map(|rule| format!("{}/{}", rule.policy.name, RuleId::hash(rule)))
     }
 
+    /// Returns the destinations that get copies of the requests.
+    pub fn mirrors(&self) -> impl Iterator<Item = &Destination> {
+        let mirrors = match &self.action {
+            Action::Forward(forward) => &forward.mirrors[..],
+            Action::Redirect(_) | Action::Respond(..) => &[],
+        };
+        mirrors.iter().map(|mirror| &mirror.destination)
+    }
+
     /// Returns the backends and mirrors.
     pub fn destinations(&self) -> impl Iterator<Item = &Destination> {
         let forward = match &self.action {

@@ -27,6 +27,8 @@ use crate::config::{Encoded, References};
 const SEPARATOR: char = ';';
 /// Distinct timeout settings whose chains a listener retains. Each costs Envoy one more chain.
 const MAX_TIMEOUTS: usize = 16;
+/// The same if the destination's owner sets them, who must not be able to enlarge its clients.
+const MAX_PRODUCER_TIMEOUTS: usize = 3;
 /// A larger listener retains fewer.
 const MAX_RETAINED_BYTES: usize = 2 << 20;
 /// With more external servers, any change of them counts as a removal.
@@ -202,6 +204,10 @@ pub(crate) fn successor(desired: &Arc<Encoded>, earlier: &str) -> Arc<Encoded> {
     let Some((earlier, initial)) = both else { return desired.clone() };
     let mut history = initial.after(&earlier);
     history.timeouts.truncate(1 + MAX_RETAINED_BYTES / desired.size());
+    if desired.refs().has_producer_timeouts {
+        history.timeouts.truncate(MAX_PRODUCER_TIMEOUTS);
+    }
+
     let version = history.version(desired.version().split(SEPARATOR).next().unwrap_or_default());
     if version == desired.version() {
         return desired.clone();

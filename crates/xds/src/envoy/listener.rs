@@ -50,7 +50,12 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
                 conf.tracing.iter().map(|(tracing, _)| names::collector(&tracing.collector).into());
             let refs = References::clusters(access_log::clusters(&conf.logs).chain(tracing));
             let log_bytes = conf.logs.iter().map(log_size).sum();
-            let refs = References { routes: vec![conf.route.clone()], log_bytes, ..refs };
+            let refs = References {
+                routes: vec![conf.route.clone()],
+                log_bytes,
+                has_producer_timeouts: plan.has_producer_timeouts,
+                ..refs
+            };
             let history = History::http(&conf.connection, permitted());
             chains::encode(listener, &history.with_external_servers(&plan.external_servers), refs)
         }

@@ -8,6 +8,7 @@ use envoy_types::pb::envoy::config::route::v3 as pb;
 use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::{Rbac, RbacPerRoute};
 use envoy_types::pb::envoy::r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher};
 use envoy_types::pb::google::protobuf::{BoolValue, UInt64Value};
+use higuma_policy::Destination;
 use higuma_policy::plan::{
     Action, Backend, Forward, HashPolicy, HashSource, HostRewrite, Limit, Mirror, PathMatch,
     PathRewrite, RETRY_POLICY_HEADER, Redirect, RegexReplace, RequestMatch, RequestTimeouts,
@@ -45,7 +46,9 @@ pub(super) fn encode(plan: &RouteTable) -> NamedResource {
     });
     configuration.value.extend(field(VIRTUAL_HOSTS, &virtual_host(plan)));
     let destinations = plan.routes.iter().flat_map(RoutePlan::destinations);
-    let clusters = destinations.map(|destination| Arc::from(names::backend(Some(destination))));
+    let clusters = destinations.map(|destination| names::backend(Some(destination)));
+    let mirrors = plan.routes.iter().flat_map(RoutePlan::mirrors).map(mirror_cluster);
+    let clusters = clusters.chain(mirrors).map(Arc::from);
     let version = digest(&configuration.value);
     (
         plan.name.clone(),
@@ -245,9 +248,13 @@ fn clusters(backends: &[Backend]) -> pb::route_action::ClusterSpecifier {
     }
 }
 
+fn mirror_cluster(destination: &Destination) -> String {
+    names::mirror(&names::backend(Some(destination)))
+}
+
 fn mirror(Mirror { destination, per_million }: &Mirror) -> pb::route_action::RequestMirrorPolicy {
     pb::route_action::RequestMirrorPolicy {
-        cluster: names::backend(Some(destination)),
+        cluster: mirror_cluster(destination),
         runtime_fraction: Some(core::RuntimeFractionalPercent {
             default_value: super::message::per_million(*per_million),
             ..Default::default()

@@ -14,7 +14,14 @@ use higuma_policy::plan::{
 
 use super::{Address, Server};
 use crate::names;
-use crate::world::Preference;
+use crate::proxy::Proxy;
+use crate::world::{Endpoints, Preference, Service, Subset};
+
+/// No client waits for a mirrored request, so only this limits how many a slow server can keep open.
+const MAX_MIRRORED_REQUESTS: u32 = 128;
+
+/// How many clusters it takes to use all connections of an ingress or an egress. This also ends a forwarding loop.
+const CONNECTION_SHARES: u32 = 4;
 
 /// Connect timeout from the zone ingress to an instance. It is shorter than the caller's 5 s, so
 /// the ingress tries another instance before the caller times out.
@@ -90,6 +97,10 @@ impl HttpPool {
     }
 }
 
+fn at_most(limit: Option<u32>, max: u32) -> Option<u32> {
+    limit.filter(|limit| *limit < max).or(Some(max))
+}
+
 impl ClusterPlan {
     pub(crate) fn uses_eds(&self) -> bool {
         self.discovery == Discovery::Eds
@@ -124,6 +135,36 @@ impl ClusterPlan {
         }
     }
 
+    /// Limits the cluster to its share of the connections of an ingress or an egress.
+    pub(super) fn with_share_of(mut self, proxy: &Proxy) -> Self {
+        if let Some(total) = proxy.max_connections {
+            self.limits.connections =
+                at_most(self.limits.connections, total.div_ceil(CONNECTION_SHARES));
+        }
+        self
+    }
+
+    /// Returns the cluster for the requests that are mirrored to the same endpoints.
+    pub(super) fn for_mirror(&self) -> Self {
+        let mut mirror = Self { name: names::mirror(&self.name).into(), ..self.clone() };
+        let limits = &mut mirror.limits;
+        for limit in [&mut limits.connections, &mut limits.pending, &mut limits.requests] {
+            *limit = at_most(*limit, MAX_MIRRORED_REQUESTS);
+        }
+        mirror
+    }
+
+    /// Returns the cluster's endpoints, as `client` prefers them.
+    pub(crate) fn endpoints(
+        &self,
+        service: &Service,
+        subset: &Subset,
+        client: &Dataplane,
+    ) -> Arc<Endpoints> {
+        let endpoints = subset.endpoints_for(service, self.preference(client));
+        if names::is_mirror(&self.name) { endpoints.for_mirror() } else { endpoints }
+    }
+
     /// Returns a cluster that connects to the original destination of a redirected connection.
     pub(super) fn original_destination(name: &Arc<str>) -> Self {
         Self::new(
@@ -137,7 +178,7 @@ impl ClusterPlan {
     /// itself, so that a client cannot claim that name for another address.
     pub(super) fn outside(
         PassthroughMatch { host, port, protocol }: &PassthroughMatch,
-        proxy: &crate::proxy::Proxy,
+        proxy: &Proxy,
     ) -> Self {
         let is_http2 = protocol.is_http().then_some(*protocol != PassthroughProtocol::Http);
         let name = format!(

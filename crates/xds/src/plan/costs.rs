@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_model::{Account, Metric, Owner, QuotaScope, Quotas, quota_remedy};
-use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
+use higuma_policy::kinds::{MESH_HEALTH_CHECK, MESH_LOAD_BALANCING_STRATEGY};
+use higuma_policy::plan::ClusterSettings;
 use higuma_policy::{ChargedItems, Destination, Policy, PolicyRole, Selection};
 
 use super::ClusterPlan;
@@ -18,7 +19,11 @@ const EXPANSION: u64 = 32;
 /// Each route and cluster has the settings as a message and as an object.
 const COPY_EXPANSION: u64 = 2;
 const ROUTE_BYTES: u64 = 4 << 10;
-const ENDPOINT_BYTES: u64 = 256;
+const ENDPOINT_BYTES: u64 = 2 << 10;
+/// Includes the connection of the health check.
+const CHECKED_ENDPOINT_BYTES: u64 = 24 << 10;
+/// The requests that a mirror's server can keep open.
+const MIRROR_BYTES: u64 = 1 << 20;
 const LISTENER_BYTES: u64 = 10 << 10;
 pub(super) const CLUSTER_BYTES: u64 = 64 << 10;
 
@@ -45,8 +50,9 @@ pub(super) struct OutboundSize<'a> {
     /// The routes in Envoy, which has one for each retry rule of a planned route.
     pub(super) routes: usize,
     pub(super) clusters: Vec<&'a ClusterPlan>,
-    /// A bound on the endpoints that the clusters of subsets repeat.
-    pub(super) subset_endpoints: usize,
+    /// The cost of the endpoints that overlapping subsets repeat.
+    pub(super) repeated_endpoint_bytes: u64,
+    pub(super) mirrors: usize,
 }
 
 impl OutboundCosts {
@@ -82,13 +88,13 @@ impl OutboundCosts {
         // The first cluster exists without any route.
         let added = size.clusters.iter().skip(1);
         let clusters: u64 = added.map(|plan| CLUSTER_BYTES + plan.balancer.min_table_bytes()).sum();
-        let endpoints = size.subset_endpoints as u64 * ENDPOINT_BYTES;
+        let mirrors = size.mirrors as u64 * MIRROR_BYTES;
         let routers = charged.iter().filter(|items| items.is_route);
         let routers = routers.flat_map(|items| accounts(items.policy, site));
         add(
             &mut self.shared,
             BTreeSet::from_iter(routers),
-            routes * ROUTE_BYTES + clusters + endpoints,
+            routes * ROUTE_BYTES + clusters + mirrors + size.repeated_endpoint_bytes,
         );
     }
 
@@ -107,6 +113,26 @@ impl OutboundCosts {
             }
         }
         add(&mut self.shared, balancers, cluster.balancer.table_bytes());
+    }
+
+    /// Charges the health checks of a service with `count` endpoints. Returns the cost of these endpoints.
+    pub(super) fn add_endpoints(
+        &mut self,
+        site: Site<'_>,
+        charged: &[ChargedItems<'_>],
+        settings: &ClusterSettings,
+        count: usize,
+    ) -> u64 {
+        if settings.health_check.is_none() {
+            return count as u64 * ENDPOINT_BYTES;
+        }
+
+        let bytes = count as u64 * CHECKED_ENDPOINT_BYTES;
+        let checks =
+            charged.iter().filter(|items| items.policy.name().kind == MESH_HEALTH_CHECK.name);
+        let payers = BTreeSet::from_iter(checks.flat_map(|items| accounts(items.policy, site)));
+        add(&mut self.shared, payers, bytes);
+        bytes
     }
 
     /// Returns the accounts that pay, possibly more than once.

@@ -6,16 +6,16 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_meter::Steps;
+use higuma_model::hostname::MAX_FILTERED_ADDRESSES;
 use higuma_model::spec::Tags;
 use higuma_model::{Key, Kind, Metric, QuotaScope, quota_remedy};
 use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
-use higuma_policy::plan::{
-    Access, ClusterSettings, HealthCheck, HealthProbe, TlsParams, UNDELIVERED_HEADER,
-};
+use higuma_policy::plan::{Access, ClusterSettings, HealthCheck, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::services::{Origination, Pem};
 use higuma_policy::{
     Context, Labels, Policy, PolicyRole, Report, Selection, Selector, Severity, subset_tags,
@@ -34,15 +34,17 @@ use crate::{envoy, names};
 
 /// Estimates of Envoy's memory for a server, for its TLS context with a host's CAs, and for a matcher
 /// of a permission.
-const SERVER_BYTES: u64 = 8 << 10;
+const SERVER_BYTES: u64 = 6 << 10;
 const TLS_CONTEXT_BYTES: u64 = 280 << 10;
 const MATCHER_BYTES: u64 = 1 << 10;
 
 /// What one health check per second is charged as. Envoy runs those of all meshes on one thread.
 const HEALTH_CHECK_BYTES: u64 = 256 << 10;
 const OUTLIER_SWEEP_BYTES: u64 = 1 << 10;
-/// What a server can make Envoy hold while a TCP health check waits for its expected response.
-const RECEIVE_BUFFER_BYTES: u64 = 128 << 10;
+/// What the connection of a health check is charged as, including its buffer.
+const CHECK_CONNECTION_BYTES: u64 = 128 << 10;
+/// Each address of a DNS name, of which a proxy uses up to [`MAX_FILTERED_ADDRESSES`].
+const ADDRESS_BYTES: u64 = 2 << 10;
 
 /// What each byte of a cluster with a health check is charged as. By default, a mesh's fit in one response,
 /// so the other meshes wait for only one round of checks.
@@ -138,7 +140,7 @@ struct Egress<'a> {
 /// Plans a zone egress. It serves every mesh with mTLS, so that a mesh can start or stop using it at once.
 pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
     let problems = world.problems_for(&proxy.key).to_vec();
-    let plan = ProxyPlan { problems, ..ProxyPlan::default() };
+    let plan = ProxyPlan { problems, zone_proxies: world.zone_proxies(), ..ProxyPlan::default() };
     let Some(own) = world.egresses().iter().find(|egress| egress.key == proxy.key) else {
         return plan;
     };
@@ -228,9 +230,10 @@ impl Egress<'_> {
             if route.sni.len() <= names::MAX_SNI_BYTES && !self.passthrough.contains_key(&route.sni)
             {
                 self.passthrough.insert(route.sni.clone(), route.fallback.clone());
-                let cluster = ClusterPlan::passthrough(&route.sni, &route.name);
+                let cluster =
+                    ClusterPlan::passthrough(&route.sni, &route.name).with_share_of(self.proxy);
                 self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
-                self.plan.endpoints.push(route.endpoints.clone());
+                self.plan.endpoints.push(route.endpoints.without(&self.plan.zone_proxies));
             }
         }
     }
@@ -381,7 +384,7 @@ impl Egress<'_> {
             Handler::Tcp { rbac: Some(filter(FilterKind::Rbac(mtls.clone()))), proxy, ecds: false }
         };
 
-        let cluster = self.world.cache().clusters.intern(&cluster);
+        let cluster = self.world.cache().clusters.intern(&cluster.with_share_of(self.proxy));
         if cluster.health_check.is_some() {
             let bytes = envoy::cluster_size(&cluster) as u64 * CHECKED_CLUSTER_WEIGHT;
             if !self.charge(mesh_name, &first.key, bytes) {
@@ -419,19 +422,21 @@ fn external_bytes(cluster: &ClusterPlan, access: &Access) -> u64 {
     let tls: u64 = servers.iter().filter_map(|server| server.tls.as_deref()).map(tls_bytes).sum();
     let priorities = BTreeSet::from_iter(servers.iter().map(|server| server.priority)).len() as u64;
 
-    let mut server_bytes = SERVER_BYTES;
+    let names = servers.iter().filter(|server| server.host.parse::<IpAddr>().is_err()).count();
+    let addresses = servers.len() - names + names * MAX_FILTERED_ADDRESSES;
+
+    let mut address_bytes = ADDRESS_BYTES;
     if let Some(check) = &cluster.health_check {
-        server_bytes += per_second(HEALTH_CHECK_BYTES, check.interval.min(check.idle_interval));
-        if matches!(&check.probe, HealthProbe::Tcp { receive, .. } if !receive.is_empty()) {
-            server_bytes += RECEIVE_BUFFER_BYTES;
-        }
+        let rate_bytes = per_second(HEALTH_CHECK_BYTES, check.interval.min(check.idle_interval));
+        address_bytes += rate_bytes.max(CHECK_CONNECTION_BYTES);
     }
     if let Some(outliers) = &cluster.outliers {
-        server_bytes += per_second(OUTLIER_SWEEP_BYTES, outliers.interval);
+        address_bytes += per_second(OUTLIER_SWEEP_BYTES, outliers.interval);
     }
 
     CLUSTER_BYTES
-        + servers.len() as u64 * server_bytes
+        + servers.len() as u64 * SERVER_BYTES
+        + addresses as u64 * address_bytes
         + tls
         + priorities * cluster.balancer.min_table_bytes()
         + access.matchers() as u64 * MATCHER_BYTES

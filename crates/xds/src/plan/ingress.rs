@@ -14,7 +14,8 @@ use crate::world::{Ingress, SniRoute, VipClaim, World};
 /// Plans a zone ingress, which passes TLS from other zones through to instances by SNI.
 pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
     let problems = world.problems_for(&proxy.key).to_vec();
-    let mut plan = ProxyPlan { problems, ..ProxyPlan::default() };
+    let mut plan =
+        ProxyPlan { problems, zone_proxies: world.zone_proxies(), ..ProxyPlan::default() };
     let ingress = world.ingress(&proxy.key).ok_or_else(|| {
         let message =
             format!("ZoneIngress not found in zone {}: nothing to configure", world.zone());
@@ -29,9 +30,9 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
     };
     let (routes, has_conflict) = collect_sni_routes(world, &mut plan.problems);
     for route in &routes {
-        let cluster = ClusterPlan::passthrough(&route.sni, &route.name);
+        let cluster = ClusterPlan::passthrough(&route.sni, &route.name).with_share_of(proxy);
         plan.clusters.push(world.cache().clusters.intern(&cluster));
-        plan.endpoints.push(route.endpoints.clone());
+        plan.endpoints.push(route.endpoints.without(&plan.zone_proxies));
     }
     let clusters = routes.iter().map(|route| (route.sni.clone(), route.fallback.clone()));
     let handler = Handler::Sni(clusters.collect(), Vec::new());

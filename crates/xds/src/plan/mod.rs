@@ -95,6 +95,8 @@ pub(crate) struct ProxyPlan {
     pub(crate) listener_tags: Vec<(Address, Tags)>,
     /// The resources that have a problem with this impact.
     reported: BTreeSet<(Key, Impact)>,
+    /// The addresses of the zone's ingresses and egresses. None of them forwards to these, which could loop.
+    pub(crate) zone_proxies: Vec<Address>,
     /// Two services claim the same SNI at an ingress.
     pub(crate) has_conflict: bool,
     /// Whether producer policies were skipped because of a quota.

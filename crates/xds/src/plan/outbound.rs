@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use higuma_model::Account;
 use higuma_model::spec::BackendRef;
+use higuma_policy::kinds::MESH_TIMEOUT;
 use higuma_policy::plan::{HeaderUpdate, OutboundPlan, TAGS_HEADER, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::services::{ServicePort, ServiceRef};
 use higuma_policy::{
-    Context, Destination, MeshContext, Note, Policy, Protocol, Report, SERVICE_TAG, Selection,
-    Services, Tags,
+    Context, Destination, MeshContext, Note, Policy, PolicyRole, Protocol, Report, SERVICE_TAG,
+    Selection, Services, Tags,
 };
 
 use super::costs::{self, OutboundCosts, OutboundSize, Site};
@@ -259,9 +260,7 @@ impl Sidecar<'_> {
             let service = self.mesh.service(name).cloned().unwrap_or_else(empty);
             let subset = service.subset(&destination.tags);
             subset.problems.iter().for_each(|problem| self.plan.report(problem.clone()));
-            self.plan
-                .endpoints
-                .push(subset.endpoints_for(&service, cluster.preference(self.dataplane)));
+            self.plan.endpoints.push(cluster.endpoints(&service, &subset, self.dataplane));
             if !service.members.is_empty() && !service.shares_subset(&destination.tags) {
                 self.plan.private_endpoints.push(subset.endpoints.clone());
             }
@@ -439,8 +438,12 @@ impl Sidecar<'_> {
     pub(super) fn add_listener(&mut self, address: Address, outbound: Arc<Outbound>) {
         let handler = self.add_handler(&outbound);
         let service = Some(outbound.plan.destination.service.clone());
+        let is_producer_timeout = |policy: &Policy| {
+            policy.role() == PolicyRole::Producer && policy.name().kind == MESH_TIMEOUT.name
+        };
         let listener = ListenerPlan {
             service,
+            has_producer_timeouts: outbound.inputs.selection.policies().any(is_producer_timeout),
             is_virtual: self.is_virtual(address),
             external_servers: outbound.inputs.external.servers.iter().copied().collect(),
             ..ListenerPlan::new(Direction::Outbound, address, handler)
@@ -522,6 +525,8 @@ impl Sidecar<'_> {
         let mut costs = OutboundCosts::default();
         let site = self.site();
         let destinations = Vec::from_iter(BTreeSet::from_iter(plan.destinations()));
+        let mirrors = BTreeSet::from_iter(plan.routes.iter().flat_map(|route| route.mirrors()));
+        let mut repeated_endpoint_bytes = 0;
         for subsets in destinations.chunk_by(|first, second| first.service == second.service) {
             let service = &subsets[0].service;
             let policies = self.select(service, recorder.record(service), excluded);
@@ -535,21 +540,27 @@ impl Sidecar<'_> {
                 };
                 costs.add_cluster(site, &charged, &cluster);
                 clusters.push((to.clone(), self.world.cache().clusters.intern(&cluster)));
+                if mirrors.contains(to) {
+                    clusters.push((
+                        to.clone(),
+                        self.world.cache().clusters.intern(&cluster.for_mirror()),
+                    ));
+                }
             }
+
+            // Subsets with the same keys are disjoint.
+            let partitions =
+                BTreeSet::from_iter(subsets.iter().map(|to| Vec::from_iter(to.tags.keys())));
+            let endpoints = self.mesh.facts(service).map_or(0, |facts| facts.size_class);
+            let bytes = costs.add_endpoints(site, &charged, &settings, endpoints);
+            repeated_endpoint_bytes += bytes * (partitions.len() as u64 - 1);
+
             backends.insert(service.clone(), policies);
         }
 
-        let subsets = clusters.iter().map(|(to, _)| to).filter(|to| !to.tags.is_empty());
-        // Subsets with the same keys are disjoint.
-        let partitions =
-            BTreeSet::from_iter(subsets.map(|to| (&to.service, Vec::from_iter(to.tags.keys()))));
         let size = OutboundSize {
-            subset_endpoints: partitions
-                .iter()
-                .skip(1)
-                .filter_map(|(service, _)| self.mesh.facts(service))
-                .map(|facts| facts.size_class)
-                .sum(),
+            repeated_endpoint_bytes,
+            mirrors: mirrors.len(),
             routes: plan.routes.iter().map(|route| route.retries.len().max(1)).sum(),
             clusters: clusters.iter().map(|(_, cluster)| -> &ClusterPlan { cluster }).collect(),
         };

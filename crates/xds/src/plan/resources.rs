@@ -35,6 +35,8 @@ pub(crate) struct ListenerPlan {
     pub(crate) connection_limit: Option<Rate>,
     /// Whether it only gets connections from a [`Handler::Redirected`], and binds no port.
     pub(crate) is_virtual: bool,
+    /// Whether a producer policy may have set its timeouts.
+    pub(crate) has_producer_timeouts: bool,
     /// For an outbound, the sorted hashes of the external services that the sidecar connects to itself.
     pub(crate) external_servers: Vec<u64>,
     pub(crate) handler: Handler,
@@ -53,6 +55,7 @@ impl ListenerPlan {
             tls: None,
             connection_limit: None,
             is_virtual: false,
+            has_producer_timeouts: false,
             external_servers: Vec::new(),
             handler,
         }

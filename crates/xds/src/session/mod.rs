@@ -26,6 +26,7 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 
 use crate::config::{Config, Encoded, NamedResource, ResourceType, ResourceUpdate, Resources};
 use crate::envoy::chains;
+use crate::names;
 use crate::world::Versions;
 use in_flight::{AckStatus, InFlight};
 use subscription::Subscription;
@@ -73,6 +74,7 @@ pub struct Session {
     subscriptions: [Subscription; ResourceType::ALL.len()],
     acked: Option<Versions>,
     last_nonce: u64,
+    drained_outbounds: usize,
 }
 
 impl Session {
@@ -173,6 +175,11 @@ impl Session {
         self.acked
     }
 
+    /// Returns how many outbound listeners the responses have replaced or removed since the last call.
+    pub fn take_drained_outbounds(&mut self) -> usize {
+        std::mem::take(&mut self.drained_outbounds)
+    }
+
     /// Estimates the bytes held for client-supplied names and versions that are not part of the
     /// configuration. Takes time linear in the number of names.
     pub fn unmatched_bytes(&self) -> usize {
@@ -267,6 +274,14 @@ impl Session {
             order::Update::Upserts(upserts) => (upserts, Vec::new()),
             order::Update::Removed(names) => (Vec::new(), names),
         };
+        if kind == ResourceType::Listener {
+            let changed = upserts.iter().map(|(name, _)| name).chain(&removed);
+            let drained = changed.filter(|name| {
+                names::is_outbound_listener(name) && self.subscription(kind).has(name)
+            });
+            self.drained_outbounds += drained.count();
+        }
+
         self.last_nonce += 1;
         let nonce = self.last_nonce.to_string();
         let response = DeltaDiscoveryResponse {

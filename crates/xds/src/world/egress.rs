@@ -35,6 +35,22 @@ impl World {
         &self.egresses
     }
 
+    /// Returns the known addresses of this zone's ingresses and egresses.
+    pub(crate) fn zone_proxies(&self) -> Vec<Address> {
+        let mut addresses = Vec::from_iter(self.egresses.iter().map(|egress| egress.address));
+        for ingress in self.ingresses.values().filter(|ingress| ingress.zone == self.zone) {
+            let networking = &ingress.spec.networking;
+            let advertised_port = networking.advertised_port.unwrap_or(networking.port);
+            for ip in self.resolve_address(&networking.address).unwrap_or_default() {
+                addresses.push((ip, networking.port));
+            }
+            for ip in self.resolve_address(&networking.advertised_address).unwrap_or_default() {
+                addresses.push((ip, advertised_port));
+            }
+        }
+        addresses
+    }
+
     /// Returns whether a mesh's traffic leaves this zone only through its egresses.
     pub(super) fn uses_egress(&self, mesh: &MeshWorld) -> bool {
         mesh.uses_egress() && !self.bypasses_egresses

@@ -23,8 +23,8 @@ pub(super) const MAX_PORTS: usize = 8;
 /// The same for a port of a Kubernetes Service. It has two target ports while a rollout changes that.
 const MAX_TARGET_PORTS: usize = 2;
 
-/// The estimate for a cluster covers this many endpoints.
-const SMALL_SERVICE: usize = 256;
+/// Services with up to this many endpoints have one size class, so that scaling them replans no client.
+const SMALL_SERVICE: usize = 16;
 
 /// Settings common to all services of a mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -129,7 +129,7 @@ pub(crate) struct ServiceFacts {
     pub(super) zones: BTreeSet<Arc<str>>,
     /// Whether another zone has instances.
     pub(crate) is_remote: bool,
-    /// The number of local instances rounded up to a power of two, or 0 if they are too few to matter.
+    /// An estimate of the number of endpoints, which is a power of two.
     pub(crate) size_class: usize,
     /// Set unless the service is defined by its tag.
     pub(crate) port: Option<Arc<ServicePort>>,
@@ -294,14 +294,19 @@ impl Service {
             egress_routes: Mutex::default(),
         };
         let namespaces = service.namespaces();
-        let instances = service.members.instances.len();
+        let ingresses: usize = service.remotes().map(|remote| remote.addresses.len()).sum();
+        let endpoints = service.members.instances.len() + ingresses;
         let is_remote = service.remotes().next().is_some();
         service.facts = Arc::new(ServiceFacts {
             protocol: service.protocol(),
             zones: namespaces.iter().map(|(_, zone)| zone.clone()).collect(),
             namespaces,
             is_remote,
-            size_class: if instances > SMALL_SERVICE { instances.next_power_of_two() } else { 0 },
+            size_class: if endpoints > SMALL_SERVICE {
+                endpoints.next_power_of_two()
+            } else {
+                SMALL_SERVICE / 2
+            },
             ..ServiceFacts::default()
         });
         service
@@ -323,6 +328,7 @@ impl Service {
             zones: home.iter().map(|(_, zone)| zone.clone()).collect(),
             namespaces: home.into_iter().collect(),
             is_remote: service.facts.is_remote,
+            size_class: service.facts.size_class,
             port: Some(port.clone()),
             identities: tags.map(|tag| tag.as_str().into()).collect(),
             ..ServiceFacts::default()

@@ -54,6 +54,8 @@ pub(crate) struct Endpoints {
     pub(crate) failover_threshold: Option<u32>,
     /// The lazily encoded EDS resource.
     pub(crate) encoded: OnceLock<Arc<Encoded>>,
+    /// The same endpoints for the cluster of mirrored requests.
+    pub(super) mirror: OnceLock<Arc<Self>>,
 }
 
 impl Endpoints {
@@ -64,7 +66,37 @@ impl Endpoints {
             labels: BTreeMap::new(),
             failover_threshold: None,
             encoded: OnceLock::new(),
+            mirror: OnceLock::new(),
         }
+    }
+
+    fn copy(&self, name: Arc<str>) -> Self {
+        Self {
+            labels: self.labels.clone(),
+            failover_threshold: self.failover_threshold,
+            ..Self::new(name, self.localities.clone())
+        }
+    }
+
+    /// Returns the same endpoints for the cluster of mirrored requests.
+    pub(crate) fn for_mirror(&self) -> Arc<Self> {
+        self.mirror.get_or_init(|| Arc::new(self.copy(names::mirror(&self.name).into()))).clone()
+    }
+
+    /// Returns the endpoints other than those at `excluded`.
+    pub(crate) fn without(self: &Arc<Self>, excluded: &[(IpAddr, u16)]) -> Arc<Self> {
+        let is_kept = |endpoint: &Endpoint| {
+            !excluded.contains(&(endpoint.address.to_canonical(), endpoint.port))
+        };
+        if self.localities.values().flatten().all(is_kept) {
+            return self.clone();
+        }
+
+        let mut kept = self.copy(self.name.clone());
+        for endpoints in kept.localities.values_mut() {
+            endpoints.retain(is_kept);
+        }
+        Arc::new(kept)
     }
 }
 

@@ -156,6 +156,85 @@ clusters:
         keepaliveInterval: 1
         keepaliveProbes: 6
         keepaliveTime: 5
+  api|mirror:
+    altStatName: api
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 128
+        maxPendingRequests: 128
+        maxRequests: 128
+        maxRetries: 2147483647
+        trackRemaining: true
+    commonLbConfig:
+      healthyPanicThreshold:
+        value: 1.0
+    connectTimeout: 5s
+    edsClusterConfig:
+      edsConfig:
+        ads: {}
+        resourceApiVersion: V3
+    name: api|mirror
+    outlierDetection:
+      alwaysEjectOneHost: true
+      baseEjectionTime: 5s
+      consecutiveLocalOriginFailure: 3
+      enforcingConsecutive5xx: 0
+      enforcingConsecutiveGatewayFailure: 0
+      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingLocalOriginSuccessRate: 0
+      enforcingSuccessRate: 0
+      interval: 7s
+      maxEjectionPercent: 100
+      maxEjectionTime: 30s
+      splitExternalLocalOriginErrors: true
+    transportSocket:
+      name: envoy.transport_sockets.tls
+      typedConfig:
+        "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext
+        commonTlsContext:
+          alpnProtocols:
+          - kuma
+          combinedValidationContext:
+            defaultValidationContext:
+              matchTypedSubjectAltNames:
+              - matcher:
+                  exact: spiffe://default/api
+                sanType: URI
+            validationContextSdsSecretConfig:
+              name: mesh_ca:secret:default
+              sdsConfig:
+                ads: {}
+                resourceApiVersion: V3
+          tlsCertificateSdsSecretConfigs:
+          - name: identity_cert:secret:default
+            sdsConfig:
+              ads: {}
+              resourceApiVersion: V3
+        sni: api{mesh=default}
+    type: EDS
+    typedExtensionProtocolOptions:
+      envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+        "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
+        commonHttpProtocolOptions:
+          maxConnectionDuration: 10s
+          maxHeadersCount: 1000
+          maxRequestsPerConnection: 100
+          maxResponseHeadersKb: 1024
+        explicitHttpConfig:
+          http2ProtocolOptions:
+            allowConnect: true
+            connectionKeepalive:
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
   "application|10.0.0.1:8081|tcp":
     altStatName: localhost_8081
     circuitBreakers:
@@ -196,6 +275,18 @@ endpoints:
         zone: west
   api|1f0afdb26e84988781a38d1ad741a50e:
     clusterName: api|1f0afdb26e84988781a38d1ad741a50e
+    endpoints:
+    - lbEndpoints:
+      - endpoint:
+          address:
+            socketAddress:
+              address: "192.168.1.1"
+              portValue: 10001
+        loadBalancingWeight: 1
+      locality:
+        zone: west
+  api|mirror:
+    clusterName: api|mirror
     endpoints:
     - lbEndpoints:
       - endpoint:
@@ -428,7 +519,7 @@ routes:
           clusterNotFoundResponseCode: INTERNAL_SERVER_ERROR
           prefixRewrite: /v2
           requestMirrorPolicies:
-          - cluster: api
+          - cluster: api|mirror
             runtimeFraction:
               defaultValue:
                 denominator: MILLION
@@ -478,7 +569,7 @@ routes:
           clusterNotFoundResponseCode: INTERNAL_SERVER_ERROR
           prefixRewrite: /v2
           requestMirrorPolicies:
-          - cluster: api
+          - cluster: api|mirror
             runtimeFraction:
               defaultValue:
                 denominator: MILLION
@@ -532,7 +623,7 @@ routes:
           clusterNotFoundResponseCode: INTERNAL_SERVER_ERROR
           prefixRewrite: /v2/
           requestMirrorPolicies:
-          - cluster: api
+          - cluster: api|mirror
             runtimeFraction:
               defaultValue:
                 denominator: MILLION
@@ -582,7 +673,7 @@ routes:
           clusterNotFoundResponseCode: INTERNAL_SERVER_ERROR
           prefixRewrite: /v2/
           requestMirrorPolicies:
-          - cluster: api
+          - cluster: api|mirror
             runtimeFraction:
               defaultValue:
                 denominator: MILLION

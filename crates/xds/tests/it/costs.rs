@@ -2,11 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use envoy_types::pb::envoy::config::cluster::v3::Cluster;
+use envoy_types::pb::envoy::config::listener::v3::Listener;
+use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 use higuma_meter::{Limits, Steps};
 use higuma_model::{Account, Delta, Key, Kind, Loopback, Owner, QuotaScope, Quotas};
 use higuma_xds::{
-    Footprint, Impact, Proxy, ProxyConfig, Reduction, ResourceType, World, ZoneIndex,
+    Footprint, Impact, Proxy, ProxyConfig, Reduction, ResourceType, Session, Versions, World,
+    ZoneIndex,
 };
+use prost::Message as _;
 use serde_json::{Value, json};
 
 use crate::cases;
@@ -644,4 +649,116 @@ fn permissions_apply_to_an_outdated_configuration() {
         assert_ne!(allowed.config.resources(kind)[name], *expected, "{kind:?}");
         assert!(updates.contains(&(kind, (name.into(), expected.clone()))), "{kind:?}");
     }
+}
+
+fn producer_policy(kind: &str, name: &str, conf: Value) -> Value {
+    let to = json!({"targetRef": {"kind": "MeshService", "name": SERVICE}, "default": conf});
+    in_namespace("evil", policy(kind, name, json!({"to": [to]})))
+}
+
+#[test]
+fn producer_pays_for_the_endpoints_that_its_clients_check() {
+    let check = producer_policy("MeshHealthCheck", "check", json!({"http": {}}));
+    let checked = |pods| (1..pods).map(pod).chain([check.clone()]);
+    assert_eq!(skipped(&configure(checked(256))), [""; 0]);
+    assert_eq!(skipped(&configure(checked(600))), ["check"]);
+
+    let subset = |number| json!({"kind": "MeshServiceSubset", "name": SERVICE, "tags": {format!("t{number}"): "a"}});
+    let mut rule = rule("PathPrefix", "/");
+    rule["default"] = json!({"backendRefs": Value::from_iter((0..20).map(subset))});
+    assert_eq!(
+        skipped(&configure(checked(100).chain([producer_route([rule])]))),
+        ["check", "route"]
+    );
+}
+
+#[test]
+fn only_mirrored_requests_are_limited() {
+    let mirror = json!({"backendRef": {"kind": "MeshService", "name": SERVICE}});
+    let mut rule = rule("PathPrefix", "/");
+    rule["default"] = json!({"filters": [{"type": "RequestMirror", "requestMirror": mirror}]});
+    let config = configure([producer_route([rule])]).config;
+
+    let max_requests = |name: &str| {
+        assert!(config.endpoints.contains_key(name));
+        let cluster = Cluster::decode(&*config.clusters[name].any().value).unwrap();
+        cluster.circuit_breakers.unwrap().thresholds[0].max_requests.unwrap().value
+    };
+    assert_eq!(max_requests(&format!("{SERVICE}|mirror")), 128);
+    assert!(max_requests(SERVICE) > 1_000_000);
+}
+
+#[test]
+fn producer_cannot_accumulate_filter_chains() {
+    let mut versions = std::collections::HashMap::new();
+    let mut most_chains = 0;
+    for seconds in 1..8 {
+        let timeout =
+            producer_policy("MeshTimeout", "idle", json!({"idleTimeout": format!("{seconds}s")}));
+        let mut config = configure([timeout]).config;
+        config.listeners.retain(|name, _| name.ends_with(":9000"));
+
+        let mut session = Session::new();
+        session.on_config(config, Versions::default());
+        let request = DeltaDiscoveryRequest {
+            type_url: ResourceType::Listener.url(),
+            initial_resource_versions: versions.clone(),
+            ..Default::default()
+        };
+        let sent = session.on_request(&request).unwrap().remove(0).resources.remove(0);
+        assert_eq!(session.take_drained_outbounds(), versions.len());
+
+        let listener = Listener::decode(&*sent.resource.unwrap().value).unwrap();
+        most_chains = most_chains.max(listener.filter_chains.len());
+        versions.insert(sent.name, sent.version);
+    }
+    assert_eq!(most_chains, 3);
+}
+
+/// Configures an ingress or an egress at the address of the second [`pod`].
+fn configure_zone_proxy(kind: Kind, documents: impl IntoIterator<Item = Value>) -> ProxyConfig {
+    let mut networking = json!({"address": "10.1.0.2", "port": 80});
+    if kind == Kind::ZoneIngress {
+        networking["advertisedAddress"] = "192.0.2.2".into();
+        networking["advertisedPort"] = 80.into();
+    }
+
+    let own = json!({"type": kind.name(), "name": "edge", "networking": networking});
+    let world = world([mtls_mesh(), own].into_iter().chain(documents));
+    let proxy = Proxy::new(Key::new(kind, "", "edge"), cases::ZONE.into());
+    higuma_xds::configure(&world, &proxy, cases::identity())
+}
+
+#[test]
+fn ingress_does_not_forward_to_itself() {
+    let config = configure_zone_proxy(Kind::ZoneIngress, [pod(1)]).config;
+    let forwards_to = |address: &str| {
+        config
+            .endpoints
+            .values()
+            .any(|endpoints| String::from_utf8_lossy(&endpoints.any().value).contains(address))
+    };
+    assert!(forwards_to("10.1.0.1"));
+    assert!(!forwards_to("10.1.0.2"));
+}
+
+#[test]
+fn egress_charges_for_checking_every_address_of_a_name() {
+    let conf = json!({"interval": "1h", "noTrafficInterval": "1h", "tcp": {}});
+    let check = policy(
+        "MeshHealthCheck",
+        "check",
+        json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]}),
+    );
+    let egress = |address: &str| {
+        let endpoints =
+            Value::from_iter((1..200).map(|port| json!({"address": address, "port": port})));
+        let spec = json!({"match": {"port": 80}, "endpoints": endpoints});
+        configure_zone_proxy(
+            Kind::ZoneEgress,
+            [policy("MeshExternalService", "wide", spec), check.clone()],
+        )
+    };
+    assert_eq!(skipped(&egress("192.0.2.1")), [""; 0]);
+    assert_eq!(skipped(&egress("wide.example.com")), ["wide"]);
 }

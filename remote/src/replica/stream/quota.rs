@@ -12,9 +12,11 @@ use higuma_xds::{
     Footprint, Proxy, ProxyConfig, ProxyKind, Reduction, ResourceType, Versions, World,
 };
 use tokio::time::Instant;
+use tonic::Status;
 
 use super::ProxyStream;
 use crate::replica::limits::{Caller, Job, PlanOwner, Turn};
+use crate::replica::pods;
 use crate::zone::Zone;
 
 /// How long permissions and endpoints wait for the rest of the configuration.
@@ -73,16 +75,28 @@ impl ProxyStream {
     }
 
     fn enqueue(&mut self, job: Job, reduction: Option<Reduction>) {
-        let turn = Box::pin(self.zone.limits.planners.turn(job, self.plan_owner()));
+        let delay = self.pacer.delay();
+        let turn = self.zone.limits.planners.turn(job, self.plan_owner());
+        let turn = Box::pin(async move {
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
+            turn.await
+        });
         self.queued = Some(QueuedPlan { turn, job, reduction });
     }
 
     /// Runs the queued plan. If that is too expensive, queues one with higher limits or fewer policies.
-    pub(super) fn run_plan(&mut self, turn: &Turn) {
-        let Some(QueuedPlan { job, reduction, .. }) = self.queued.take() else { return };
+    /// An error closes the stream.
+    pub(super) fn run_plan(&mut self, turn: &Turn) -> Result<(), Status> {
+        let Some(QueuedPlan { job, reduction, .. }) = self.queued.take() else { return Ok(()) };
         let in_effect = std::mem::replace(&mut self.proxy.reduction, reduction);
 
-        if let Err(error) = run_blocking(|| self.generate(turn.limits)) {
+        let generated = run_blocking(|| {
+            pods::check_current(&self.zone, self.verified.principal())?;
+            Ok::<_, Status>(self.generate(turn.limits))
+        })?;
+        if let Err(error) = generated {
             let tried = std::mem::replace(&mut self.proxy.reduction, in_effect);
             match error {
                 TooExpensive::Interrupted(_) if job == Job::Plan => {
@@ -100,6 +114,7 @@ impl ProxyStream {
         if self.queued.is_none() && std::mem::take(&mut self.is_reduction_outdated) {
             self.request_plan();
         }
+        Ok(())
     }
 
     /// Sends permissions and endpoints ahead of a plan that is slow or does not fit. Other owners decide how many

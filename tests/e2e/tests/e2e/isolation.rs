@@ -1,5 +1,8 @@
 //! What roles, zones and policies cannot do to others.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+
 use higuma_e2e::*;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -478,5 +481,40 @@ async fn denial_closes_stream_through_the_egress() -> Result<()> {
         Ok(if client.try_write(b"ping").is_ok() { "open" } else { "closed" })
     })
     .await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn ingress_survives_more_connections_than_it_has_files() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let limited = dir.path().join("higuma");
+    std::fs::write(
+        &limited,
+        format!("#!/bin/sh\nulimit -n 600\nexec '{}' \"$@\"\n", binary()?.display()),
+    )?;
+    std::fs::set_permissions(&limited, Permissions::from_mode(0o700))?;
+
+    let topology = one_zone().ingress("east").configure("ingress", Settings::new().binary(limited));
+    let lab = Lab::loopback(topology).await?;
+    let ingress = lab.endpoint("web", "ingress-east", port::INGRESS)?;
+    let admin = lab.envoy_admin("ingress-east")?;
+    eventually("each service gets a share", || async {
+        ensure!(admin.get("/clusters").await?.body.contains("max_connections::50\n"));
+        Ok(ingress.connect().await?)
+    })
+    .await?;
+
+    let envoy = lab.child_pids("ingress-east")?;
+    let mut connections = Vec::new();
+    for _ in 0..700 {
+        connections.push(ingress.connect().await?);
+    }
+    eventually("the ingress rejects connections", || async {
+        let stats = admin.get("/stats?usedonly&filter=global_cx_overflow").await?;
+        ensure!(stats.body.contains("global_cx_overflow"));
+        Ok(())
+    })
+    .await?;
+    assert_eq!(lab.child_pids("ingress-east")?, envoy);
     lab.finish()
 }
