@@ -138,7 +138,7 @@ pub(crate) fn reachable_backends(yaml: &str) -> Result<Value, String> {
     if yaml.trim().is_empty() {
         return Ok(Value::Null);
     }
-    let backends = higuma_model::yaml::parse_yaml(yaml).map_err(|_| "invalid YAML".to_owned())?;
+    let backends = higuma_model::yaml::parse_yaml(yaml).map_err(|error| format!("it {error}"))?;
     let settings = json!({"reachableBackends": backends});
     let networking = json!({"address": "192.0.2.1", "transparentProxying": settings});
     let document =
