@@ -90,7 +90,7 @@ mod tests {
         for (hostname, vip) in vip::changes(
             existing,
             &Claims::from_services(&vip::Services::from_snapshot(&state)),
-            |_, _| true,
+            |_| true,
         )
         .puts
         {

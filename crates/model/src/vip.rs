@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use higuma_policy::Destination;
 use higuma_policy::services::{ExternalService, ServiceKind, VirtualOutbound};
 
 use crate::names::fnv1a;
@@ -231,14 +232,24 @@ pub struct Changes {
     pub unallocated: usize,
 }
 
+/// A host name that its service no longer claims.
+#[derive(Debug, Clone, Copy)]
+pub struct Unclaimed<'a> {
+    pub name: &'a str,
+    /// Empty for a record without holders.
+    pub mesh: &'a str,
+    /// Set for a Kubernetes Service.
+    pub namespace: Option<&'a str>,
+}
+
 /// Reconciles records with claims. `is_retained` decides whether a service's own name that is no longer
-/// claimed stays reserved in a mesh. A generated name never does. For a record without holders, it is called with an empty mesh.
+/// claimed stays reserved in a mesh. A generated name never does.
 ///
 /// The same records and claims always produce the same addresses.
 pub fn changes<'a>(
     records: impl Iterator<Item = (&'a str, &'a Vip)> + Clone,
     claims: &Claims,
-    mut is_retained: impl FnMut(&str, &str) -> bool,
+    mut is_retained: impl FnMut(Unclaimed<'_>) -> bool,
 ) -> Changes {
     let mut changes = Changes::default();
     let mut known = BTreeSet::new();
@@ -251,12 +262,19 @@ pub fn changes<'a>(
             claim.is_some_and(|claim| claim.contains(mesh, service))
                 || (names(service).any(|own| own == name)
                     || templates.any(|(_, template)| template.may_generate(service, name)))
-                    && is_retained(name, mesh)
+                    && is_retained(Unclaimed {
+                        name,
+                        mesh,
+                        namespace: Destination::namespace_of(service),
+                    })
         });
         if let Some(claim) = claim {
             claim.assign_holders(&mut vip);
         }
-        if vip.services.is_empty() && !(record.services.is_empty() && is_retained(name, "")) {
+        if vip.services.is_empty()
+            && !(record.services.is_empty()
+                && is_retained(Unclaimed { name, mesh: "", namespace: None }))
+        {
             changes.deletes.push(name.to_owned());
         } else if vip != *record {
             changes.puts.push((name.to_owned(), vip));

@@ -1,7 +1,7 @@
 //! Dependency tracking for proxy configurations, and the fast paths for changes that affect only
 //! the permissions, or the endpoints or routes of some services.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_policy::{ANY_SERVICE, Destination};
@@ -35,8 +35,8 @@ pub struct PlanState {
     _hostnames: Box<[Shared<HostnamePlan>]>,
     pub(crate) whole: Option<Arc<WholeProxy>>,
     pub(crate) inbounds: Box<[InboundLayout]>,
-    /// See [`ProxyPlan::zone_proxies`].
-    zone_proxies: Box<[Address]>,
+    /// See [`ProxyPlan::loop_addresses`].
+    loop_addresses: Box<[Address]>,
     pub(crate) patched: Box<[Patched]>,
     /// See [`ProxyPlan::rejected`].
     pub(crate) rejected: BTreeSet<Arc<str>>,
@@ -49,6 +49,29 @@ pub struct PlanState {
 impl PlanState {
     pub fn outbound_count(&self) -> usize {
         self.outbounds.len()
+    }
+
+    /// Returns how much the producer policies of the listeners that `next` lacks take while those drain, as a number
+    /// of plain listeners.
+    pub fn drained_policy_weight(&self, next: &Self) -> usize {
+        const PLAIN_LISTENER_BYTES: u64 = 56 << 10;
+
+        let mut drained = BTreeMap::new();
+        for bound in self.outbounds.iter().filter(|bound| bound.outbound.costs.producer_bytes() > 0)
+        {
+            drained.insert(bound.listener.address, bound);
+        }
+        for bound in &next.outbounds {
+            if drained
+                .get(&bound.listener.address)
+                .is_some_and(|old| old.listener == bound.listener)
+            {
+                drained.remove(&bound.listener.address);
+            }
+        }
+
+        let bytes: u64 = drained.values().map(|bound| bound.outbound.costs.producer_bytes()).sum();
+        usize::try_from(bytes / PLAIN_LISTENER_BYTES).unwrap_or(usize::MAX)
     }
 }
 
@@ -64,7 +87,7 @@ impl Dependencies {
             _hostnames: plan.hostnames.as_slice().into(),
             whole: plan.whole.clone(),
             inbounds: plan.inbounds.as_slice().into(),
-            zone_proxies: plan.zone_proxies.as_slice().into(),
+            loop_addresses: plan.loop_addresses.as_slice().into(),
             patched: Box::default(),
             rejected: plan.rejected.clone(),
             exceeds_quota: plan.exceeds_quota,
@@ -107,7 +130,7 @@ impl World {
                 route
                     .problems
                     .is_empty()
-                    .then(|| update(&route.endpoints.without(&state.zone_proxies)))
+                    .then(|| update(&route.endpoints.without(&state.loop_addresses)))
             };
             return service.sni_routes().iter().map(encode).collect();
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::spec::{Dataplane, Vip};
-use higuma_model::vip::{self, Changes, Claims, Templates, changes};
+use higuma_model::vip::{self, Changes, Claims, Templates, Unclaimed, changes};
 use higuma_model::{Check, Draft, Kind, Operation, Spec};
 use higuma_xds::{HostClaim, World};
 use imbl::{OrdMap, OrdSet};
@@ -20,6 +20,7 @@ pub(super) const RETENTION: Duration = Duration::from_secs(3600);
 /// Maximum number of unclaimed names that a mesh retains. Its transparent proxies hold a listener for
 /// each, and no quota covers them.
 const MAX_RETAINED: usize = 1024;
+const MAX_RETAINED_PER_NAMESPACE: usize = 64;
 
 /// The VIPs and the generated host names that an allocation ran on.
 pub(crate) type AllocationInputs = (OrdMap<Arc<str>, Arc<Vip>>, OrdSet<HostClaim>, Templates);
@@ -42,7 +43,16 @@ impl UnclaimedNames {
             *retained.entry(mesh.clone()).or_default() += 1;
         }
 
-        let changes = changes(world.vips(), claims, |name, mesh| {
+        let mut by_namespace = BTreeMap::<String, usize>::new();
+        let changes = changes(world.vips(), claims, |Unclaimed { name, mesh, namespace }| {
+            if let Some(namespace) = namespace {
+                let count = by_namespace.entry(format!("{mesh}/{namespace}")).or_default();
+                *count += 1;
+                if *count > MAX_RETAINED_PER_NAMESPACE {
+                    return false;
+                }
+            }
+
             let name = (name.to_owned(), mesh.to_owned());
             if !previous.contains_key(&name) {
                 let count = retained.entry(mesh.to_owned()).or_default();

@@ -207,6 +207,7 @@ fn refresh(zone: &Zone, proxy: &ConnectedProxy, may_wait: bool) -> PodState {
         Some(Ok(verified)) => return replace(zone, proxy, verified),
         Some(Err(VerifyError::Pod(PodError::Unknown(_)))) => {
             zone.connected.leave(principal, &proxy.instance);
+            zone.fanout.replan(proxy.verified.key());
         }
         Some(Err(VerifyError::Invalid(violations))) => {
             let key = proxy.verified.key();

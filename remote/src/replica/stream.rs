@@ -32,7 +32,6 @@ use crate::replica::credential::Credential;
 use crate::replica::fanout::{Interest, Mailbox, Work, interest};
 use crate::replica::handshake::{MAX_LOG_PATH_BYTES, admit, describe, parse_node};
 use crate::replica::limits::{Job, Requests};
-use crate::replica::pods;
 use crate::replica::verified::{VerifiedProxy, VerifyError};
 use crate::view::View;
 use crate::zone::{PARTITIONED, Zone, now, random};
@@ -77,6 +76,8 @@ pub(crate) struct ProxyStream {
     plan: PlanState,
     footprint: Footprint,
     pacer: Pacer,
+    /// The version of the proxy's own resource when a plan was last requested.
+    own_version: Option<u64>,
     queued: Option<QueuedPlan>,
     /// Whether a change may have made the queued plan's reduction unnecessary.
     is_reduction_outdated: bool,
@@ -167,6 +168,7 @@ impl ProxyStream {
             session: Session::new(),
             plan: PlanState::default(),
             pacer: Pacer::new(),
+            own_version: None,
             queued: None,
             is_reduction_outdated: false,
             urgent_deadline: None,
@@ -240,9 +242,6 @@ impl ProxyStream {
                 query = self.agent.next_query() => return Some(Ok(query)),
                 _ = self.credential_timer.tick() => {
                     if let Err(status) = self.reauthenticate() {
-                        return Some(Err(status));
-                    }
-                    if let Err(status) = pods::check_current(&self.zone, self.verified.principal()) {
                         return Some(Err(status));
                     }
                     if let Err(status) = self.renew() {
@@ -395,6 +394,8 @@ impl ProxyStream {
         let faults =
             authn_error.into_iter().chain(self.skew.clone()).chain(issue_errors).chain(problems);
         self.faults = faults.take(MAX_FAULTS).collect();
+        let state = &configured.dependencies.state;
+        self.pacer.record(self.plan.drained_policy_weight(state), state.outbound_count());
         self.update_interest(&view, configured.dependencies);
         self.out.extend(self.session.on_config(configured.config, view.world.versions()));
         self.record_acks();

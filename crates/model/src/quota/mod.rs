@@ -208,6 +208,7 @@ const fn default_limit(scope: QuotaScope, metric: Metric, total: u64) -> Option<
 
         (QuotaScope::Mesh, Metric::OmittedHosts) => 64,
         (QuotaScope::Zone, Metric::OmittedHosts) => 256,
+        (QuotaScope::Service, Metric::ProxyMemory) => 16 * MIB,
         (QuotaScope::Namespace | QuotaScope::User, Metric::Changes) => 600,
         _ => return None,
     })

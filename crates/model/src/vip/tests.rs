@@ -58,7 +58,7 @@ type Records = BTreeMap<String, Vip>;
 
 fn reconcile(records: &mut Records, claims: &Claims, retain: bool) -> Changes {
     let current = records.iter().map(|(name, vip)| (name.as_str(), vip));
-    let changes = changes(current, claims, |_, _| retain);
+    let changes = changes(current, claims, |_| retain);
     records.extend(changes.puts.iter().cloned());
     records.retain(|name, _| !changes.deletes.contains(name));
     changes
@@ -201,7 +201,7 @@ fn reserves_addresses_for_local_services() {
     claims.add("m", "remote", false);
     claims.add("m", "local", true);
     let current = records.iter().map(|(name, vip)| (name.as_str(), vip));
-    let changes = changes(current, &claims, |_, _| true);
+    let changes = changes(current, &claims, |_| true);
     let allocated: Vec<_> = changes.puts.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!((allocated, changes.unallocated), (vec!["local.mesh"], 1));
 }
@@ -216,7 +216,7 @@ fn one_mesh_or_zone_cannot_take_all_addresses() {
         let many = (0..MAX_VIPS).map(|i| (("m".to_owned(), format!("a{i}")), greedy.clone()));
         let services = many.chain([((mesh.to_owned(), "web".to_owned()), other)]).collect();
         let changes =
-            changes(std::iter::empty(), &Claims::from_services(&Services(services)), |_, _| true);
+            changes(std::iter::empty(), &Claims::from_services(&Services(services)), |_| true);
         assert!(changes.puts.iter().any(|(name, _)| name == "web.mesh"), "{greedy:?}");
     }
 }

@@ -83,7 +83,7 @@ impl RoutePlan {
     }
 
     /// Estimates the bytes of the route in Envoy, which repeats it for each of the `retries`.
-    pub(crate) fn expanded_size(&self, retries: &[RetryRule]) -> usize {
+    pub fn expanded_size(&self, retries: &[RetryRule]) -> usize {
         let mut size = ByteCount(0);
         for rule in retries {
             (rule, &self.matches, &self.action).hash(&mut size);

@@ -17,11 +17,8 @@ use crate::names;
 use crate::proxy::Proxy;
 use crate::world::{Endpoints, Preference, Service, Subset};
 
-/// No client waits for a mirrored request, so only this limits how many a slow server can keep open.
-const MAX_MIRRORED_REQUESTS: u32 = 128;
-
 /// How many clusters it takes to use all connections of an ingress or an egress. This also ends a forwarding loop.
-const CONNECTION_SHARES: u32 = 4;
+const MIN_CONNECTION_SHARES: u32 = 4;
 
 /// Connect timeout from the zone ingress to an instance. It is shorter than the caller's 5 s, so
 /// the ingress tries another instance before the caller times out.
@@ -135,21 +132,21 @@ impl ClusterPlan {
         }
     }
 
-    /// Limits the cluster to its share of the connections of an ingress or an egress.
-    pub(super) fn with_share_of(mut self, proxy: &Proxy) -> Self {
+    /// Limits the cluster to one of `shares` of the connections of an ingress or an egress.
+    pub(super) fn with_share_of(mut self, proxy: &Proxy, shares: u32) -> Self {
         if let Some(total) = proxy.max_connections {
             self.limits.connections =
-                at_most(self.limits.connections, total.div_ceil(CONNECTION_SHARES));
+                at_most(self.limits.connections, total.div_ceil(shares.max(MIN_CONNECTION_SHARES)));
         }
         self
     }
 
     /// Returns the cluster for the requests that are mirrored to the same endpoints.
-    pub(super) fn for_mirror(&self) -> Self {
+    pub(super) fn for_mirror(&self, max_requests: u32) -> Self {
         let mut mirror = Self { name: names::mirror(&self.name).into(), ..self.clone() };
         let limits = &mut mirror.limits;
         for limit in [&mut limits.connections, &mut limits.pending, &mut limits.requests] {
-            *limit = at_most(*limit, MAX_MIRRORED_REQUESTS);
+            *limit = at_most(*limit, max_requests);
         }
         mirror
     }

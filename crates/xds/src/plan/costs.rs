@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_model::{Account, Metric, Owner, QuotaScope, Quotas, quota_remedy};
-use higuma_policy::kinds::{MESH_HEALTH_CHECK, MESH_LOAD_BALANCING_STRATEGY};
-use higuma_policy::plan::ClusterSettings;
+use higuma_policy::kinds::{MESH_LOAD_BALANCING_STRATEGY, MESH_TIMEOUT};
+use higuma_policy::plan::{ClusterSettings, RoutePlan};
 use higuma_policy::{ChargedItems, Destination, Policy, PolicyRole, Selection};
 
 use super::ClusterPlan;
 use crate::Reduction;
+use crate::world::Service;
 
 /// Envoy keeps several copies of a setting, and compiles patterns and log formats.
 const EXPANSION: u64 = 32;
@@ -20,10 +21,14 @@ const EXPANSION: u64 = 32;
 const COPY_EXPANSION: u64 = 2;
 const ROUTE_BYTES: u64 = 4 << 10;
 const ENDPOINT_BYTES: u64 = 2 << 10;
-/// Includes the connection of the health check.
-const CHECKED_ENDPOINT_BYTES: u64 = 24 << 10;
+/// Lets a namespace have 1,024. One with an open mTLS connection takes five times as much.
+const CHECKED_ENDPOINT_BYTES: u64 = 8 << 10;
+/// A header that a route sets or removes, a backend or a mirror. Each match of a rule repeats them.
+const ROUTE_PART_BYTES: u64 = 512;
 /// The requests that a mirror's server can keep open.
-const MIRROR_BYTES: u64 = 1 << 20;
+const MIRROR_BYTES: u64 = 2 << 20;
+/// The filter chains that a listener retains or drains after its timeouts change.
+const OLD_CHAINS_BYTES: u64 = 96 << 10;
 const LISTENER_BYTES: u64 = 10 << 10;
 pub(super) const CLUSTER_BYTES: u64 = 64 << 10;
 
@@ -43,16 +48,17 @@ pub(crate) struct OutboundCosts {
     /// The routes and clusters, which the listeners of the outbound share.
     shared: BTreeMap<Account, u64>,
     per_listener: BTreeMap<Account, u64>,
+    /// The accounts that pay for each mirror. Outbounds with the same mirror share it.
+    mirrors: BTreeMap<Destination, BTreeSet<Account>>,
 }
 
 /// The part of an outbound's plan that its policies can enlarge.
 pub(super) struct OutboundSize<'a> {
-    /// The routes in Envoy, which has one for each retry rule of a planned route.
-    pub(super) routes: usize,
+    pub(super) routes: &'a [RoutePlan],
     pub(super) clusters: Vec<&'a ClusterPlan>,
     /// The cost of the endpoints that overlapping subsets repeat.
     pub(super) repeated_endpoint_bytes: u64,
-    pub(super) mirrors: usize,
+    pub(super) has_producer_timeouts: bool,
 }
 
 impl OutboundCosts {
@@ -72,7 +78,11 @@ impl OutboundCosts {
             add(&mut self.shared, [account], bytes);
         }
 
-        let routes = size.routes as u64;
+        if charged.is_empty() {
+            return;
+        }
+
+        let routes: u64 = size.routes.iter().map(copies).sum();
         for items in charged {
             let bytes = items.bytes * EXPANSION + items.regex_bytes;
             if items.policy.name().kind == "MeshAccessLog" {
@@ -85,17 +95,20 @@ impl OutboundCosts {
             }
         }
 
+        if size.has_producer_timeouts {
+            add(&mut self.per_listener, payers(site, charged, MESH_TIMEOUT.name), OLD_CHAINS_BYTES);
+        }
+
         // The first cluster exists without any route.
         let added = size.clusters.iter().skip(1);
         let clusters: u64 = added.map(|plan| CLUSTER_BYTES + plan.balancer.min_table_bytes()).sum();
-        let mirrors = size.mirrors as u64 * MIRROR_BYTES;
+        let route_bytes: u64 = size.routes.iter().map(route_bytes).sum();
         let routers = charged.iter().filter(|items| items.is_route);
-        let routers = routers.flat_map(|items| accounts(items.policy, site));
-        add(
-            &mut self.shared,
-            BTreeSet::from_iter(routers),
-            routes * ROUTE_BYTES + clusters + mirrors + size.repeated_endpoint_bytes,
-        );
+        let routers = BTreeSet::from_iter(routers.flat_map(|items| accounts(items.policy, site)));
+        for mirror in size.routes.iter().flat_map(RoutePlan::mirrors) {
+            self.mirrors.entry(mirror.clone()).or_insert_with(|| routers.clone());
+        }
+        add(&mut self.shared, routers, route_bytes + clusters + size.repeated_endpoint_bytes);
     }
 
     /// Charges the policies of the service that a cluster leads to.
@@ -105,34 +118,21 @@ impl OutboundCosts {
         charged: &[ChargedItems<'_>],
         cluster: &ClusterPlan,
     ) {
-        let mut balancers = BTreeSet::new();
         for items in charged.iter().filter(|items| !items.is_route) {
             add(&mut self.shared, accounts(items.policy, site), items.bytes * COPY_EXPANSION);
-            if items.policy.name().kind == MESH_LOAD_BALANCING_STRATEGY.name {
-                balancers.extend(accounts(items.policy, site));
-            }
         }
+
+        let balancers = payers(site, charged, MESH_LOAD_BALANCING_STRATEGY.name);
         add(&mut self.shared, balancers, cluster.balancer.table_bytes());
     }
 
-    /// Charges the health checks of a service with `count` endpoints. Returns the cost of these endpoints.
-    pub(super) fn add_endpoints(
-        &mut self,
-        site: Site<'_>,
-        charged: &[ChargedItems<'_>],
-        settings: &ClusterSettings,
-        count: usize,
-    ) -> u64 {
-        if settings.health_check.is_none() {
-            return count as u64 * ENDPOINT_BYTES;
-        }
-
-        let bytes = count as u64 * CHECKED_ENDPOINT_BYTES;
-        let checks =
-            charged.iter().filter(|items| items.policy.name().kind == MESH_HEALTH_CHECK.name);
-        let payers = BTreeSet::from_iter(checks.flat_map(|items| accounts(items.policy, site)));
-        add(&mut self.shared, payers, bytes);
-        bytes
+    /// Returns what producers pay for the outbound, with one listener.
+    pub(crate) fn producer_bytes(&self) -> u64 {
+        let costs = self.shared.iter().chain(&self.per_listener);
+        costs
+            .filter(|(account, _)| account.scope == QuotaScope::Namespace)
+            .map(|(_, bytes)| bytes)
+            .sum()
     }
 
     /// Returns the accounts that pay, possibly more than once.
@@ -143,6 +143,60 @@ impl OutboundCosts {
     fn is_empty(&self) -> bool {
         self.shared.is_empty() && self.per_listener.is_empty()
     }
+}
+
+/// Returns how often Envoy has a route: once for each of its retry rules.
+fn copies(route: &RoutePlan) -> u64 {
+    route.retries.len().max(1) as u64
+}
+
+fn route_bytes(route: &RoutePlan) -> u64 {
+    let mut parts = route.destinations().count().saturating_sub(1);
+    for headers in [&route.request_headers, &route.response_headers] {
+        parts += headers.update.len() + headers.remove.len();
+    }
+
+    let text_bytes = route.expanded_size(&route.retries) as u64 * COPY_EXPANSION;
+    copies(route) * (ROUTE_BYTES + parts as u64 * ROUTE_PART_BYTES) + text_bytes
+}
+
+/// Returns how many endpoints of `service` each account provides. In the proxy's zone, that is the service's only
+/// namespace or else the service itself.
+fn endpoints_by_account(site: Site<'_>, service: &Service) -> BTreeMap<Account, u64> {
+    let homes = service.facts.namespaces.iter().filter(|(_, zone)| **zone == *site.zone);
+    let owner = Owner::zone(site.zone);
+    let local = match Vec::from_iter(homes)[..] {
+        [(namespace, _)] if !namespace.is_empty() => {
+            Account { owner, scope: QuotaScope::Namespace, name: namespace.as_str().into() }
+        }
+        _ => Account {
+            owner,
+            scope: QuotaScope::Service,
+            name: format!("{}/{}", site.mesh, service.name).into(),
+        },
+    };
+
+    let mut counts = BTreeMap::from([(local, service.members.instances.len() as u64)]);
+    for remote in service.remotes() {
+        let zone = Account {
+            owner: Owner::Zone(remote.zone.clone()),
+            scope: QuotaScope::Zone,
+            name: remote.zone.clone(),
+        };
+        add(&mut counts, [zone], remote.addresses.len() as u64);
+    }
+    counts
+}
+
+/// Returns what each endpoint of a cluster costs.
+pub(super) fn endpoint_bytes(settings: &ClusterSettings) -> u64 {
+    if settings.health_check.is_some() { CHECKED_ENDPOINT_BYTES } else { ENDPOINT_BYTES }
+}
+
+/// Returns the accounts of the charged policies of one kind.
+fn payers(site: Site<'_>, charged: &[ChargedItems<'_>], kind: &str) -> BTreeSet<Account> {
+    let of_kind = charged.iter().filter(|items| items.policy.name().kind == kind);
+    of_kind.flat_map(|items| accounts(items.policy, site)).collect()
 }
 
 /// Returns what the producer policies of one destination cost even if they say nothing.
@@ -199,6 +253,17 @@ pub(super) fn accounts(policy: &Policy, site: Site<'_>) -> Vec<Account> {
     accounts
 }
 
+/// The reason that a proxy does not check the health of a service.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "one proxy checks at most {limit} endpoints of {account}; {}",
+    quota_remedy(account.scope, &account.name, Metric::ProxyMemory)
+)]
+pub(super) struct TooManyChecks {
+    account: Account,
+    limit: u64,
+}
+
 /// What the charged policies of each account take in one proxy so far.
 #[derive(Debug)]
 pub(super) struct MemoryUsage<'a> {
@@ -207,6 +272,11 @@ pub(super) struct MemoryUsage<'a> {
     bytes: BTreeMap<Account, u64>,
     /// The destinations whose shared costs are included.
     charged: BTreeSet<Destination>,
+    /// The accounts that have paid for each mirror.
+    mirrors: BTreeMap<Destination, BTreeSet<Account>>,
+    /// The services whose health the proxy checks, and how many of their endpoints each account provides.
+    checked_services: BTreeSet<Arc<str>>,
+    checked_endpoints: BTreeMap<Account, u64>,
     /// The outbounds that did not fit.
     failures: BTreeMap<Account, Vec<Destination>>,
     /// The number of times that a skipped policy was reported.
@@ -220,6 +290,9 @@ impl<'a> MemoryUsage<'a> {
             reduction,
             bytes: BTreeMap::new(),
             charged: BTreeSet::new(),
+            mirrors: BTreeMap::new(),
+            checked_services: BTreeSet::new(),
+            checked_endpoints: BTreeMap::new(),
             failures: BTreeMap::new(),
             reports: BTreeMap::new(),
         }
@@ -281,6 +354,35 @@ impl<'a> MemoryUsage<'a> {
         true
     }
 
+    /// Charges the health checks of `service` to the owners of its endpoints. They have their own total, so that
+    /// they displace no route.
+    ///
+    /// # Errors
+    /// Adds nothing if an owner has too many.
+    pub(super) fn charge_health_checks(
+        &mut self,
+        site: Site<'_>,
+        service: &Service,
+    ) -> Result<(), TooManyChecks> {
+        if self.checked_services.contains(&service.name) {
+            return Ok(());
+        }
+
+        let counts = endpoints_by_account(site, service);
+        for (account, count) in &counts {
+            let limit = self.quota(account) / CHECKED_ENDPOINT_BYTES;
+            if self.checked_endpoints.get(account).unwrap_or(&0) + count > limit {
+                return Err(TooManyChecks { account: account.clone(), limit });
+            }
+        }
+
+        for (account, count) in counts {
+            add(&mut self.checked_endpoints, [account], count);
+        }
+        self.checked_services.insert(service.name.clone());
+        Ok(())
+    }
+
     /// Adds the costs of one listener for `destination`.
     ///
     /// # Errors
@@ -298,6 +400,9 @@ impl<'a> MemoryUsage<'a> {
             add(&mut self.bytes, [account], bytes);
         }
         self.charged.insert(destination.clone());
+        for (mirror, accounts) in &costs.mirrors {
+            self.mirrors.entry(mirror.clone()).or_default().extend(accounts.iter().cloned());
+        }
         Ok(())
     }
 
@@ -316,6 +421,13 @@ impl<'a> MemoryUsage<'a> {
             {
                 add(&mut added, [account.clone()], *bytes);
             }
+        }
+
+        for (mirror, accounts) in &costs.mirrors {
+            let paid = self.mirrors.get(mirror);
+            let unpaid =
+                accounts.iter().filter(|account| paid.is_none_or(|paid| !paid.contains(account)));
+            add(&mut added, unpaid.cloned(), MIRROR_BYTES);
         }
 
         for (account, bytes) in &added {

@@ -18,14 +18,16 @@ use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
 use higuma_policy::plan::{Access, ClusterSettings, HealthCheck, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::services::{Origination, Pem};
 use higuma_policy::{
-    Context, Labels, Policy, PolicyRole, Report, Selection, Selector, Severity, subset_tags,
+    Context, Labels, Policy, PolicyRole, Protocol, Report, Selection, Selector, Severity,
+    subset_tags,
 };
 
 use super::costs::CLUSTER_BYTES;
 use super::inbound::{route_to, routes};
 use super::{
     Authorization, ClusterPlan, Direction, Discovery, EgressChain, FilterKind, FilterPlan, Handler,
-    HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan, RouteTable, WholeProxy, policy_key,
+    HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan, RouteTable, WholeProxy, health_check_keys,
+    policy_key,
 };
 use crate::cache::Shared;
 use crate::proxy::{Problem, Proxy};
@@ -121,6 +123,9 @@ struct OutboundSettings {
     cluster: ClusterSettings,
     /// What each of its clusters is charged for them.
     bytes: u64,
+    health_checks: Vec<Key>,
+    /// See [`count_http1_services`].
+    http1_services: u32,
 }
 
 /// The state of an egress's plan while the meshes are added.
@@ -135,12 +140,16 @@ struct Egress<'a> {
     spellings: BTreeMap<Arc<str>, String>,
     /// The memory that the external services of each mesh take so far.
     bytes_by_mesh: BTreeMap<Arc<str>, u64>,
+    /// The same for their health checks, which must not displace a service.
+    check_bytes_by_mesh: BTreeMap<Arc<str>, u64>,
 }
 
 /// Plans a zone egress. It serves every mesh with mTLS, so that a mesh can start or stop using it at once.
 pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
     let problems = world.problems_for(&proxy.key).to_vec();
-    let plan = ProxyPlan { problems, zone_proxies: world.zone_proxies(), ..ProxyPlan::default() };
+    let mut loop_addresses = world.ingress_addresses();
+    loop_addresses.extend(world.egresses().iter().map(|egress| egress.address));
+    let plan = ProxyPlan { problems, loop_addresses, ..ProxyPlan::default() };
     let Some(own) = world.egresses().iter().find(|egress| egress.key == proxy.key) else {
         return plan;
     };
@@ -152,6 +161,7 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
         chains: BTreeMap::new(),
         spellings: BTreeMap::new(),
         bytes_by_mesh: BTreeMap::new(),
+        check_bytes_by_mesh: BTreeMap::new(),
     };
     for (name, mesh) in world.meshes().filter(|(_, mesh)| mesh.mtls.takes_tls) {
         // Only policies for the whole mesh select a proxy without a name, labels or inbounds.
@@ -166,6 +176,7 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
         let (policies, whole) =
             (mesh.policies.outbound_selector(&target), WholeProxy::shared(world, mesh, &target));
 
+        let http1_services = count_http1_services(mesh);
         let mut budget = RouteBudget::default();
         let mut steps =
             SelectionSteps { with_producers: SELECTION_STEPS, without_producers: SELECTION_STEPS };
@@ -180,6 +191,8 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
             let outbound = OutboundSettings {
                 cluster: selection.cluster(&service.name, cx),
                 bytes: selection.outbound_steps(&service.name, cx) as u64 * STEP_BYTES,
+                health_checks: health_check_keys(name, &selection),
+                http1_services,
             };
             let sets = service.facts.externals.iter().filter(|_| service.is_tag());
             let sets: BTreeSet<_> = sets
@@ -231,9 +244,9 @@ impl Egress<'_> {
             {
                 self.passthrough.insert(route.sni.clone(), route.fallback.clone());
                 let cluster =
-                    ClusterPlan::passthrough(&route.sni, &route.name).with_share_of(self.proxy);
+                    ClusterPlan::passthrough(&route.sni, &route.name).with_share_of(self.proxy, 1);
                 self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
-                self.plan.endpoints.push(route.endpoints.without(&self.plan.zone_proxies));
+                self.plan.endpoints.push(route.endpoints.without(&self.plan.loop_addresses));
             }
         }
     }
@@ -254,10 +267,44 @@ impl Egress<'_> {
         None
     }
 
+    fn limit(&self, mesh: &str) -> u64 {
+        self.world.quotas().limit(QuotaScope::Mesh, mesh, Metric::ProxyMemory).unwrap_or(u64::MAX)
+    }
+
+    /// Returns the cluster, without its health check if that does not fit. The check comes from `policies`.
+    fn charge_health_check(
+        &mut self,
+        mesh: &Arc<str>,
+        cluster: ClusterPlan,
+        policies: &[Key],
+    ) -> Shared<ClusterPlan> {
+        let checked = self.world.cache().clusters.intern(&cluster);
+        let Some(check) = &cluster.health_check else { return checked };
+
+        let rate_bytes = per_second(HEALTH_CHECK_BYTES, check.interval.min(check.idle_interval));
+        let bytes = address_count(&cluster) * rate_bytes.max(CHECK_CONNECTION_BYTES)
+            + envoy::cluster_size(&checked) as u64 * CHECKED_CLUSTER_WEIGHT;
+        let limit = self.limit(mesh);
+        let used = self.check_bytes_by_mesh.entry(mesh.clone()).or_default();
+        if *used + bytes <= limit {
+            *used += bytes;
+            return checked;
+        }
+
+        let message = format!(
+            "is skipped for some external services at the egress, where the health checks of mesh {mesh} \
+             would take more than {limit} bytes: check fewer endpoints, or else {}",
+            quota_remedy(QuotaScope::Mesh, mesh, Metric::ProxyMemory)
+        );
+        for policy in policies {
+            self.plan.report(Problem::skipped(policy, &message));
+        }
+        self.world.cache().clusters.intern(&ClusterPlan { health_check: None, ..cluster })
+    }
+
     /// Adds `bytes` to the memory of a mesh. Returns false, and reports `resource`, if they do not fit.
     fn charge(&mut self, mesh: &Arc<str>, resource: &Key, bytes: u64) -> bool {
-        let limit = self.world.quotas().limit(QuotaScope::Mesh, mesh, Metric::ProxyMemory);
-        let limit = limit.unwrap_or(u64::MAX);
+        let limit = self.limit(mesh);
         let used = self.bytes_by_mesh.entry(mesh.clone()).or_default();
         if *used + bytes <= limit {
             *used += bytes;
@@ -266,7 +313,7 @@ impl Egress<'_> {
 
         let message = format!(
             "is skipped at the egress, where mesh {mesh} would take more than {limit} bytes: use \
-             fewer endpoints or health checks, or smaller policies and hash tables, or else {}",
+             fewer endpoints, or smaller policies and hash tables, or else {}",
             quota_remedy(QuotaScope::Mesh, mesh, Metric::ProxyMemory)
         );
         self.plan.report(Problem::skipped(resource, message));
@@ -384,13 +431,9 @@ impl Egress<'_> {
             Handler::Tcp { rbac: Some(filter(FilterKind::Rbac(mtls.clone()))), proxy, ecds: false }
         };
 
-        let cluster = self.world.cache().clusters.intern(&cluster.with_share_of(self.proxy));
-        if cluster.health_check.is_some() {
-            let bytes = envoy::cluster_size(&cluster) as u64 * CHECKED_CLUSTER_WEIGHT;
-            if !self.charge(mesh_name, &first.key, bytes) {
-                return;
-            }
-        }
+        let shares = if protocol == Protocol::Http { outbound.http1_services } else { 1 };
+        let cluster = cluster.with_share_of(self.proxy, shares);
+        let cluster = self.charge_health_check(mesh_name, cluster, &outbound.health_checks);
 
         let encode = || envoy::cluster_and_routes(&cluster, route_table.as_ref());
         if let Some(error) = self.proxy.rejected.error(&name, encode) {
@@ -422,24 +465,42 @@ fn external_bytes(cluster: &ClusterPlan, access: &Access) -> u64 {
     let tls: u64 = servers.iter().filter_map(|server| server.tls.as_deref()).map(tls_bytes).sum();
     let priorities = BTreeSet::from_iter(servers.iter().map(|server| server.priority)).len() as u64;
 
-    let names = servers.iter().filter(|server| server.host.parse::<IpAddr>().is_err()).count();
-    let addresses = servers.len() - names + names * MAX_FILTERED_ADDRESSES;
-
     let mut address_bytes = ADDRESS_BYTES;
-    if let Some(check) = &cluster.health_check {
-        let rate_bytes = per_second(HEALTH_CHECK_BYTES, check.interval.min(check.idle_interval));
-        address_bytes += rate_bytes.max(CHECK_CONNECTION_BYTES);
-    }
     if let Some(outliers) = &cluster.outliers {
         address_bytes += per_second(OUTLIER_SWEEP_BYTES, outliers.interval);
     }
 
     CLUSTER_BYTES
         + servers.len() as u64 * SERVER_BYTES
-        + addresses as u64 * address_bytes
+        + address_count(cluster) * address_bytes
         + tls
         + priorities * cluster.balancer.min_table_bytes()
         + access.matchers() as u64 * MATCHER_BYTES
+}
+
+/// Counts the HTTP/1 external services of a mesh and the subsets that routes select, rounded up to a power of two. They
+/// share the egress's connections, because Envoy keeps one open for each concurrent request and limits them only by cluster.
+fn count_http1_services(mesh: &MeshWorld) -> u32 {
+    let mut count = 0;
+    for service in mesh.services() {
+        let externals = service
+            .facts
+            .externals
+            .iter()
+            .filter(|external| external.protocol == Protocol::Http)
+            .count();
+        if externals > 0 {
+            count += externals + service.subset_tags().filter(|tags| !tags.is_empty()).count();
+        }
+    }
+    u32::try_from(count.next_power_of_two()).unwrap_or(u32::MAX)
+}
+
+/// Returns how many addresses the servers of a cluster can resolve to.
+fn address_count(cluster: &ClusterPlan) -> u64 {
+    let Discovery::Servers(servers) = &cluster.discovery else { return 0 };
+    let names = servers.iter().filter(|server| server.host.parse::<IpAddr>().is_err()).count();
+    (servers.len() - names + names * MAX_FILTERED_ADDRESSES) as u64
 }
 
 fn tls_bytes(tls: &Origination<Pem>) -> u64 {

@@ -15,7 +15,7 @@ use crate::world::{Ingress, SniRoute, VipClaim, World};
 pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
     let problems = world.problems_for(&proxy.key).to_vec();
     let mut plan =
-        ProxyPlan { problems, zone_proxies: world.zone_proxies(), ..ProxyPlan::default() };
+        ProxyPlan { problems, loop_addresses: world.ingress_addresses(), ..ProxyPlan::default() };
     let ingress = world.ingress(&proxy.key).ok_or_else(|| {
         let message =
             format!("ZoneIngress not found in zone {}: nothing to configure", world.zone());
@@ -30,9 +30,9 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
     };
     let (routes, has_conflict) = collect_sni_routes(world, &mut plan.problems);
     for route in &routes {
-        let cluster = ClusterPlan::passthrough(&route.sni, &route.name).with_share_of(proxy);
+        let cluster = ClusterPlan::passthrough(&route.sni, &route.name).with_share_of(proxy, 1);
         plan.clusters.push(world.cache().clusters.intern(&cluster));
-        plan.endpoints.push(route.endpoints.without(&plan.zone_proxies));
+        plan.endpoints.push(route.endpoints.without(&plan.loop_addresses));
     }
     let clusters = routes.iter().map(|route| (route.sni.clone(), route.fallback.clone()));
     let handler = Handler::Sni(clusters.collect(), Vec::new());

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use higuma_model::spec::Dataplane;
 use higuma_model::{Capability, Key, Kind};
 use higuma_policy::plan::Tracing;
-use higuma_policy::{Context, Note, PolicyName, Selector, Severity, Tags};
+use higuma_policy::{Context, Note, PolicyName, Selection, Selector, Severity, Tags};
 
 pub(crate) use cluster::{ClusterPlan, Discovery, HttpPool, UpstreamTls};
 pub(crate) use external::{PRIVATE_HEADERS, Server};
@@ -95,8 +95,8 @@ pub(crate) struct ProxyPlan {
     pub(crate) listener_tags: Vec<(Address, Tags)>,
     /// The resources that have a problem with this impact.
     reported: BTreeSet<(Key, Impact)>,
-    /// The addresses of the zone's ingresses and egresses. None of them forwards to these, which could loop.
-    pub(crate) zone_proxies: Vec<Address>,
+    /// The addresses that an ingress or an egress does not forward to, because the traffic would come back.
+    pub(crate) loop_addresses: Vec<Address>,
     /// Two services claim the same SNI at an ingress.
     pub(crate) has_conflict: bool,
     /// Whether producer policies were skipped because of a quota.
@@ -145,6 +145,11 @@ pub(crate) fn policy_key(mesh: &str, policy: &PolicyName) -> Key {
     higuma_meter::checkpoint();
     let kind: Kind = policy.kind.parse().expect("invariant: every policy has a Kind");
     Key::new(kind, mesh, &policy.stored_name)
+}
+
+fn health_check_keys(mesh: &str, selection: &Selection) -> Vec<Key> {
+    let keys = selection.policies().map(|policy| policy_key(mesh, policy.name()));
+    keys.filter(|key| matches!(key.kind(), Kind::MeshHealthCheck | Kind::HealthCheck)).collect()
 }
 
 /// Returns a proxy's plan. Never fails: invalid policies are skipped.

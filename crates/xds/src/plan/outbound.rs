@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use higuma_model::Account;
 use higuma_model::spec::BackendRef;
-use higuma_policy::kinds::MESH_TIMEOUT;
+use higuma_policy::kinds::{MESH_HTTP_ROUTE, MESH_TIMEOUT};
 use higuma_policy::plan::{HeaderUpdate, OutboundPlan, TAGS_HEADER, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::services::{ServicePort, ServiceRef};
 use higuma_policy::{
@@ -20,7 +20,7 @@ use super::costs::{self, OutboundCosts, OutboundSize, Site};
 use super::external::ExternalUse;
 use super::{
     Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HttpPlan, ListenerPlan,
-    PRIVATE_HEADERS, RouteTable, Sidecar, SkipReason, policy_key,
+    PRIVATE_HEADERS, RouteTable, Sidecar, SkipReason, health_check_keys, policy_key,
 };
 use crate::cache::Shared;
 use crate::names;
@@ -32,6 +32,11 @@ pub(super) const VIP_PORT: u16 = 80;
 /// The IPv6 documentation prefix (RFC 3849), for placeholder addresses.
 const PLACEHOLDERS: u128 = 0x2001_0db8 << 96;
 
+/// No client waits for a mirrored request, so only this limits how many a slow server can keep open.
+const MAX_MIRRORED_REQUESTS: u32 = 128;
+/// The same in another owner's proxy. Each request can hold its whole body.
+const MAX_PRODUCER_MIRRORED_REQUESTS: u32 = 8;
+
 /// The plan for a destination. It is independent of endpoints and of the proxy, so all proxies with
 /// the same inputs share it.
 #[derive(Debug)]
@@ -42,6 +47,8 @@ pub(crate) struct Outbound {
     pub(crate) route: Shared<RouteTable>,
     pub(crate) clusters: Vec<(Destination, Shared<ClusterPlan>)>,
     pub(crate) costs: OutboundCosts,
+    /// See [`ListenerPlan::has_producer_timeouts`].
+    has_producer_timeouts: bool,
     tags_header: Option<Arc<str>>,
     inputs: Arc<Inputs>,
 }
@@ -252,7 +259,10 @@ impl Sidecar<'_> {
         self.report_skipped_traffic_log(&outbound.plan.logs, &outbound.inputs.selection);
         self.plan.add_notes(&self.mesh_name, &outbound.notes);
         outbound.inputs.external.problems.iter().for_each(|it| self.plan.report(it.clone()));
-        self.plan.clusters.extend(outbound.clusters.iter().map(|(_, cluster)| cluster.clone()));
+        for (destination, cluster) in &outbound.clusters {
+            let cluster = self.limit_health_check(&destination.service, cluster);
+            self.plan.clusters.push(cluster);
+        }
         for (destination, cluster) in outbound.clusters.iter().filter(|(_, it)| it.uses_eds()) {
             let name = &destination.service;
             // An unknown service has no endpoints, so requests fail fast.
@@ -272,6 +282,32 @@ impl Sidecar<'_> {
             tags
         });
         self.add_listener(address, outbound);
+    }
+
+    /// Returns a cluster of `service`, without its health check if the service's owners have too many endpoints.
+    fn limit_health_check(
+        &mut self,
+        service: &str,
+        cluster: &Shared<ClusterPlan>,
+    ) -> Shared<ClusterPlan> {
+        let checked = cluster.health_check.as_ref().and_then(|_| self.mesh.service(service));
+        let Some(checked) = checked else { return cluster.clone() };
+        let site = Site { zone: self.world.zone(), mesh: &self.mesh_name };
+        let Err(error) = self.memory_usage.charge_health_checks(site, checked) else {
+            return cluster.clone();
+        };
+
+        self.plan.exceeds_quota = true;
+        let message = format!("not applied to traffic to {service:?}, because {error}");
+        for policy in
+            health_check_keys(&self.mesh_name, &self.policies.outbound(service, self.mesh))
+        {
+            self.plan.report(Problem::skipped(&policy, &message));
+        }
+        self.world
+            .cache()
+            .clusters
+            .intern(&ClusterPlan { health_check: None, ..ClusterPlan::clone(cluster) })
     }
 
     /// Returns the plan for a destination, without the charged policies of those accounts that have
@@ -438,12 +474,9 @@ impl Sidecar<'_> {
     pub(super) fn add_listener(&mut self, address: Address, outbound: Arc<Outbound>) {
         let handler = self.add_handler(&outbound);
         let service = Some(outbound.plan.destination.service.clone());
-        let is_producer_timeout = |policy: &Policy| {
-            policy.role() == PolicyRole::Producer && policy.name().kind == MESH_TIMEOUT.name
-        };
         let listener = ListenerPlan {
             service,
-            has_producer_timeouts: outbound.inputs.selection.policies().any(is_producer_timeout),
+            has_producer_timeouts: outbound.has_producer_timeouts,
             is_virtual: self.is_virtual(address),
             external_servers: outbound.inputs.external.servers.iter().copied().collect(),
             ..ListenerPlan::new(Direction::Outbound, address, handler)
@@ -526,6 +559,10 @@ impl Sidecar<'_> {
         let site = self.site();
         let destinations = Vec::from_iter(BTreeSet::from_iter(plan.destinations()));
         let mirrors = BTreeSet::from_iter(plan.routes.iter().flat_map(|route| route.mirrors()));
+        let has_producer_route =
+            selection.policies().any(|policy| is_producer(policy, MESH_HTTP_ROUTE.name));
+        let max_mirrored =
+            if has_producer_route { MAX_PRODUCER_MIRRORED_REQUESTS } else { MAX_MIRRORED_REQUESTS };
         let mut repeated_endpoint_bytes = 0;
         for subsets in destinations.chunk_by(|first, second| first.service == second.service) {
             let service = &subsets[0].service;
@@ -543,25 +580,23 @@ impl Sidecar<'_> {
                 if mirrors.contains(to) {
                     clusters.push((
                         to.clone(),
-                        self.world.cache().clusters.intern(&cluster.for_mirror()),
+                        self.world.cache().clusters.intern(&cluster.for_mirror(max_mirrored)),
                     ));
                 }
             }
 
-            // Subsets with the same keys are disjoint.
-            let partitions =
-                BTreeSet::from_iter(subsets.iter().map(|to| Vec::from_iter(to.tags.keys())));
-            let endpoints = self.mesh.facts(service).map_or(0, |facts| facts.size_class);
-            let bytes = costs.add_endpoints(site, &charged, &settings, endpoints);
-            repeated_endpoint_bytes += bytes * (partitions.len() as u64 - 1);
-
+            if let Some(facts) = self.mesh.facts(service) {
+                repeated_endpoint_bytes +=
+                    repeated_endpoints(subsets, facts) as u64 * costs::endpoint_bytes(&settings);
+            }
             backends.insert(service.clone(), policies);
         }
 
+        let has_producer_timeouts = has_producer_timeouts(&plan, selection, cx);
         let size = OutboundSize {
+            has_producer_timeouts,
             repeated_endpoint_bytes,
-            mirrors: mirrors.len(),
-            routes: plan.routes.iter().map(|route| route.retries.len().max(1)).sum(),
+            routes: &plan.routes,
             clusters: clusters.iter().map(|(_, cluster)| -> &ClusterPlan { cluster }).collect(),
         };
         let charged = selection.charged_items(&destination.service, cx);
@@ -602,8 +637,33 @@ impl Sidecar<'_> {
             route,
             clusters,
             costs,
+            has_producer_timeouts,
             tags_header: tags_header.cloned(),
             inputs: Arc::new(inputs),
         }
     }
+}
+
+fn is_producer(policy: &Policy, kind: &str) -> bool {
+    policy.role() == PolicyRole::Producer && policy.name().kind == kind
+}
+
+/// Returns whether a producer policy changes the timeouts that are part of an HTTP listener.
+fn has_producer_timeouts(plan: &OutboundPlan, selection: &Selection, cx: Context<'_>) -> bool {
+    let is_timeout = |policy: &Policy| is_producer(policy, MESH_TIMEOUT.name);
+    if !plan.is_http() || !selection.policies().any(is_timeout) {
+        return false;
+    }
+
+    let without =
+        selection.without(is_timeout).outbound(&plan.destination, cx, &mut Report::default());
+    without.connection != plan.connection
+}
+
+/// Estimates how many endpoints the clusters of a service's `subsets` have, beyond one copy of each.
+fn repeated_endpoints(subsets: &[&Destination], facts: &ServiceFacts) -> usize {
+    // Subsets with the same keys have no instance in common, but they share the ingresses of other zones.
+    let partitions =
+        BTreeSet::from_iter(subsets.iter().map(|to| Vec::from_iter(to.tags.keys()))).len();
+    (partitions - 1) * facts.size_class + (subsets.len() - partitions) * facts.ingress_class
 }

@@ -35,7 +35,7 @@ pub(crate) struct ListenerPlan {
     pub(crate) connection_limit: Option<Rate>,
     /// Whether it only gets connections from a [`Handler::Redirected`], and binds no port.
     pub(crate) is_virtual: bool,
-    /// Whether a producer policy may have set its timeouts.
+    /// Whether a producer policy has set its timeouts.
     pub(crate) has_producer_timeouts: bool,
     /// For an outbound, the sorted hashes of the external services that the sidecar connects to itself.
     pub(crate) external_servers: Vec<u64>,

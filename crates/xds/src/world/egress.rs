@@ -35,9 +35,9 @@ impl World {
         &self.egresses
     }
 
-    /// Returns the known addresses of this zone's ingresses and egresses.
-    pub(crate) fn zone_proxies(&self) -> Vec<Address> {
-        let mut addresses = Vec::from_iter(self.egresses.iter().map(|egress| egress.address));
+    /// Returns the known addresses of this zone's ingresses.
+    pub(crate) fn ingress_addresses(&self) -> Vec<Address> {
+        let mut addresses = Vec::new();
         for ingress in self.ingresses.values().filter(|ingress| ingress.zone == self.zone) {
             let networking = &ingress.spec.networking;
             let advertised_port = networking.advertised_port.unwrap_or(networking.port);

@@ -25,6 +25,7 @@ const MAX_TARGET_PORTS: usize = 2;
 
 /// Services with up to this many endpoints have one size class, so that scaling them replans no client.
 const SMALL_SERVICE: usize = 16;
+const FEW_INGRESSES: usize = 4;
 
 /// Settings common to all services of a mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -131,6 +132,8 @@ pub(crate) struct ServiceFacts {
     pub(crate) is_remote: bool,
     /// An estimate of the number of endpoints, which is a power of two.
     pub(crate) size_class: usize,
+    /// The same for the ingresses among them, which every subset can repeat.
+    pub(crate) ingress_class: usize,
     /// Set unless the service is defined by its tag.
     pub(crate) port: Option<Arc<ServicePort>>,
     /// For a port, the service tags of its instances.
@@ -302,11 +305,8 @@ impl Service {
             zones: namespaces.iter().map(|(_, zone)| zone.clone()).collect(),
             namespaces,
             is_remote,
-            size_class: if endpoints > SMALL_SERVICE {
-                endpoints.next_power_of_two()
-            } else {
-                SMALL_SERVICE / 2
-            },
+            size_class: size_class(endpoints, SMALL_SERVICE),
+            ingress_class: if is_remote { size_class(ingresses, FEW_INGRESSES) } else { 0 },
             ..ServiceFacts::default()
         });
         service
@@ -329,6 +329,7 @@ impl Service {
             namespaces: home.into_iter().collect(),
             is_remote: service.facts.is_remote,
             size_class: service.facts.size_class,
+            ingress_class: service.facts.ingress_class,
             port: Some(port.clone()),
             identities: tags.map(|tag| tag.as_str().into()).collect(),
             ..ServiceFacts::default()
@@ -402,6 +403,11 @@ impl Service {
     pub(crate) fn remotes(&self) -> impl Iterator<Item = &Arc<RemoteEndpoints>> {
         self.members.remotes.values().filter(|_| self.settings.mtls)
     }
+}
+
+/// Rounds `count` up to a power of two. All counts up to `small` become their average.
+fn size_class(count: usize, small: usize) -> usize {
+    if count > small { count.next_power_of_two() } else { small / 2 }
 }
 
 #[cfg(test)]

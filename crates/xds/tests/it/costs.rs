@@ -660,8 +660,15 @@ fn producer_policy(kind: &str, name: &str, conf: Value) -> Value {
 fn producer_pays_for_the_endpoints_that_its_clients_check() {
     let check = producer_policy("MeshHealthCheck", "check", json!({"http": {}}));
     let checked = |pods| (1..pods).map(pod).chain([check.clone()]);
-    assert_eq!(skipped(&configure(checked(256))), [""; 0]);
-    assert_eq!(skipped(&configure(checked(600))), ["check"]);
+    assert_eq!(skipped(&configure(checked(1024))), [""; 0]);
+    assert_eq!(
+        skipped(&configure(checked(1025).chain([producer_route([rule("Exact", "/")])]))),
+        ["check"]
+    );
+
+    let mut mesh_wide = check.clone();
+    mesh_wide["labels"] = json!({});
+    assert_eq!(skipped(&configure((1..1025).map(pod).chain([mesh_wide]))), ["check"]);
 
     let subset = |number| json!({"kind": "MeshServiceSubset", "name": SERVICE, "tags": {format!("t{number}"): "a"}});
     let mut rule = rule("PathPrefix", "/");
@@ -684,7 +691,7 @@ fn only_mirrored_requests_are_limited() {
         let cluster = Cluster::decode(&*config.clusters[name].any().value).unwrap();
         cluster.circuit_breakers.unwrap().thresholds[0].max_requests.unwrap().value
     };
-    assert_eq!(max_requests(&format!("{SERVICE}|mirror")), 128);
+    assert_eq!(max_requests(&format!("{SERVICE}|mirror")), 8);
     assert!(max_requests(SERVICE) > 1_000_000);
 }
 
@@ -760,5 +767,37 @@ fn egress_charges_for_checking_every_address_of_a_name() {
         )
     };
     assert_eq!(skipped(&egress("192.0.2.1")), [""; 0]);
-    assert_eq!(skipped(&egress("wide.example.com")), ["wide"]);
+    assert_eq!(skipped(&egress("wide.example.com")), ["check"]);
+}
+
+#[test]
+fn producer_pays_for_the_listeners_whose_timeouts_it_sets() {
+    let mut client = pod(1);
+    client["name"] = "web".into();
+    let outbound = |port| json!({"port": port, "tags": {"kuma.io/service": SERVICE}});
+    client["networking"]["outbound"] = (9000..9100).map(outbound).collect();
+    let with = |conf| configure([client.clone(), producer_policy("MeshTimeout", "timeout", conf)]);
+
+    assert_eq!(skipped(&with(json!({"http": {"requestTimeout": "7s"}}))), [""; 0]);
+    assert_eq!(skipped(&with(json!({"idleTimeout": "7s"}))), ["timeout"]);
+}
+
+#[test]
+fn producer_pays_for_the_headers_of_each_match() {
+    let headers =
+        Value::from_iter((0..16).map(|number| json!({"name": format!("x{number}"), "value": "a"})));
+    let filters = json!([
+        {"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": headers}},
+        {"type": "ResponseHeaderModifier", "responseHeaderModifier": {"set": headers}},
+    ]);
+    let route = |filters: Value| {
+        producer_route((0..8).map(|rule| {
+            let matches = (0..50).map(
+                |number| json!({"path": {"type": "Exact", "value": format!("/{rule}/{number}")}}),
+            );
+            json!({"matches": Value::from_iter(matches), "default": {"filters": filters}})
+        }))
+    };
+    assert_eq!(skipped(&configure([route(json!([]))])), [""; 0]);
+    assert_eq!(skipped(&configure([route(filters)])), ["route"]);
 }

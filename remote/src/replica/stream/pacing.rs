@@ -30,6 +30,11 @@ impl Pacer {
         self.empty_at = (self.empty_at.max(now) + cost).min(now + 2 * WINDOW);
     }
 
+    /// Lets the next plan start at once.
+    pub(super) fn skip_delay(&mut self) {
+        self.empty_at -= self.delay();
+    }
+
     /// Returns how long the next plan must wait.
     pub(super) fn delay(&self) -> Duration {
         self.empty_at.saturating_duration_since(Instant::now() + WINDOW)

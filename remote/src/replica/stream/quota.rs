@@ -68,6 +68,16 @@ impl ProxyStream {
     /// Schedules the generation of the proxy's whole configuration.
     pub(super) fn request_plan(&mut self) {
         self.urgent_deadline.get_or_insert_with(|| Instant::now() + MAX_URGENT_DELAY);
+
+        // Clients learn of a new inbound at once, so its listener must not be paced.
+        let own_version =
+            self.zone.views.borrow().snapshot.get(&self.proxy.key).map(|own| own.version);
+        if own_version != self.own_version && !self.pacer.delay().is_zero() {
+            self.pacer.skip_delay();
+            self.queued = None;
+        }
+        self.own_version = own_version;
+
         match &self.queued {
             None => self.enqueue(Job::Plan, None),
             Some(queued) => self.is_reduction_outdated |= queued.reduction.is_some(),

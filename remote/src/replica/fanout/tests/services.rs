@@ -180,7 +180,7 @@ impl TestZone {
         for claim in self.world.host_claims() {
             claims.add_generated(&claim.hostname, &claim.mesh, claim.holder(), None);
         }
-        let changes = higuma_model::vip::changes(self.world.vips(), &claims, |_, _| true);
+        let changes = higuma_model::vip::changes(self.world.vips(), &claims, |_| true);
         for (name, record) in changes.puts {
             let spec = higuma_model::canonical_spec(&record).expect("valid Vip");
             self.change(Resource { spec, ..vip(&name, record.address, "east", 1) }, false);
