@@ -214,7 +214,7 @@ async fn check_workload(review: Review) -> Review {
             workload["spec"].pointer("/jobTemplate/spec").unwrap_or_else(|| &workload["spec"]);
         let warnings = pod::check_annotations(&spec["template"]);
         let warnings =
-            warnings.unwrap_or_else(|error| vec![format!("pods will be rejected: {error}")]);
+            warnings.unwrap_or_else(|error| vec![format!("pods will be rejected: {error:#}")]);
         Ok((Default::default(), warnings))
     })
     .await

@@ -122,7 +122,8 @@ impl<'de> Visitor<'de> for Pruned {
     }
 
     fn visit_f64<E>(self, value: f64) -> Result<Value, E> {
-        Ok(value.into())
+        // serde_json rounds, so it might not read the largest numbers back.
+        Ok(value.clamp(f64::MIN / 2.0, f64::MAX / 2.0).into())
     }
 
     fn visit_str<E>(self, value: &str) -> Result<Value, E> {

@@ -140,3 +140,32 @@ impl Planner<'_> {
         self.plan.operations.extend(deletes);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use higuma_model::{Loopback, Resource, canonical_spec, testing};
+
+    use super::*;
+
+    #[test]
+    fn namespace_retains_a_limited_number_of_names() {
+        let mut claims = Claims::default();
+        claims.add("default", "web_shop_svc_80", true);
+        for port in 1..=100 {
+            claims.add("default", &format!("api_evil_svc_{port}"), true);
+        }
+
+        let mut records = Vec::new();
+        for (name, record) in changes(std::iter::empty(), &claims, |_| true).puts {
+            let spec = canonical_spec(&record).unwrap();
+            records.push(Resource { spec, ..testing::vip(&name, record.address, "east", 1) });
+        }
+        let world = World::new("east", Loopback::Denied, &testing::snapshot(records));
+
+        let (changes, _) =
+            UnclaimedNames::default().changes(&world, &Claims::default(), Instant::now());
+        // Each service has two names.
+        assert_eq!(changes.deletes.len(), 200 - MAX_RETAINED_PER_NAMESPACE);
+        assert!(changes.deletes.iter().all(|name| name.contains("evil")));
+    }
+}

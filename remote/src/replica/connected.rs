@@ -499,6 +499,13 @@ mod tests {
         let error = register(&proxies, second.clone()).err().unwrap().to_string();
         assert!(error.starts_with("port 8000 of 10.1.0.3 belongs to api-1"), "{error}");
         assert!(register(&proxies, proxy_at("api-2", 8001)).is_ok(), "another port is free");
+
+        let foreign =
+            dataplane("api-3").mesh("other").address("10.1.0.3").tag("kuma.io/service", "api");
+        let foreign =
+            ConnectedProxy::new(1, "api-3", foreign.inbound(8000).document(), Timestamp(0));
+        assert!(register(&proxies, foreign).is_ok(), "a claim locks no other mesh out");
+
         proxies.leave(first.verified.principal(), "api-1");
         assert!(register(&proxies, second).is_ok(), "a draining proxy holds no address");
     }

@@ -18,7 +18,7 @@ use crate::proxy::Proxy;
 use crate::world::{Endpoints, Preference, Service, Subset};
 
 /// How many clusters it takes to use all connections of an ingress or an egress. This also ends a forwarding loop.
-const MIN_CONNECTION_SHARES: u32 = 4;
+const CONNECTION_SHARES: u32 = 4;
 
 /// Connect timeout from the zone ingress to an instance. It is shorter than the caller's 5 s, so
 /// the ingress tries another instance before the caller times out.
@@ -132,11 +132,11 @@ impl ClusterPlan {
         }
     }
 
-    /// Limits the cluster to one of `shares` of the connections of an ingress or an egress.
-    pub(super) fn with_share_of(mut self, proxy: &Proxy, shares: u32) -> Self {
+    /// Limits the cluster to its share of the connections of an ingress or an egress.
+    pub(super) fn with_share_of(mut self, proxy: &Proxy) -> Self {
         if let Some(total) = proxy.max_connections {
             self.limits.connections =
-                at_most(self.limits.connections, total.div_ceil(shares.max(MIN_CONNECTION_SHARES)));
+                at_most(self.limits.connections, total.div_ceil(CONNECTION_SHARES));
         }
         self
     }

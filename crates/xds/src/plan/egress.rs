@@ -18,8 +18,7 @@ use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
 use higuma_policy::plan::{Access, ClusterSettings, HealthCheck, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::services::{Origination, Pem};
 use higuma_policy::{
-    Context, Labels, Policy, PolicyRole, Protocol, Report, Selection, Selector, Severity,
-    subset_tags,
+    Context, Labels, Policy, PolicyRole, Report, Selection, Selector, Severity, subset_tags,
 };
 
 use super::costs::CLUSTER_BYTES;
@@ -124,8 +123,6 @@ struct OutboundSettings {
     /// What each of its clusters is charged for them.
     bytes: u64,
     health_checks: Vec<Key>,
-    /// See [`count_http1_services`].
-    http1_services: u32,
 }
 
 /// The state of an egress's plan while the meshes are added.
@@ -176,7 +173,7 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
         let (policies, whole) =
             (mesh.policies.outbound_selector(&target), WholeProxy::shared(world, mesh, &target));
 
-        let http1_services = count_http1_services(mesh);
+        let mut externals = Vec::new();
         let mut budget = RouteBudget::default();
         let mut steps =
             SelectionSteps { with_producers: SELECTION_STEPS, without_producers: SELECTION_STEPS };
@@ -192,15 +189,21 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
                 cluster: selection.cluster(&service.name, cx),
                 bytes: selection.outbound_steps(&service.name, cx) as u64 * STEP_BYTES,
                 health_checks: health_check_keys(name, &selection),
-                http1_services,
             };
-            let sets = service.facts.externals.iter().filter(|_| service.is_tag());
-            let sets: BTreeSet<_> = sets
-                .map(|it| subset_tags(&it.tags))
-                .chain(service.subset_tags().cloned())
-                .collect();
-            for tags in sets {
-                egress.add_external(mesh, (service, &tags), &outbound, whole.settings.tls.as_ref());
+            externals.push((service, outbound));
+        }
+
+        // Any owner's route can select a subset, so those get only what the services leave of the mesh's quota.
+        let tls = whole.settings.tls.as_ref();
+        for (service, outbound) in &externals {
+            for tags in own_subsets(service) {
+                egress.add_external(mesh, (service, &tags), outbound, tls);
+            }
+        }
+        for (service, outbound) in &externals {
+            let own = own_subsets(service);
+            for tags in service.subset_tags().filter(|tags| !own.contains(tags)) {
+                egress.add_external(mesh, (service, tags), outbound, tls);
             }
         }
 
@@ -244,7 +247,7 @@ impl Egress<'_> {
             {
                 self.passthrough.insert(route.sni.clone(), route.fallback.clone());
                 let cluster =
-                    ClusterPlan::passthrough(&route.sni, &route.name).with_share_of(self.proxy, 1);
+                    ClusterPlan::passthrough(&route.sni, &route.name).with_share_of(self.proxy);
                 self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
                 self.plan.endpoints.push(route.endpoints.without(&self.plan.loop_addresses));
             }
@@ -431,8 +434,15 @@ impl Egress<'_> {
             Handler::Tcp { rbac: Some(filter(FilterKind::Rbac(mtls.clone()))), proxy, ecds: false }
         };
 
-        let shares = if protocol == Protocol::Http { outbound.http1_services } else { 1 };
-        let cluster = cluster.with_share_of(self.proxy, shares);
+        let cluster = cluster.with_share_of(self.proxy);
+        if let Some(share) = cluster.limits.connections
+            && settings.limits.connections.is_some_and(|wanted| wanted > share)
+        {
+            let message = format!(
+                "an egress limits its maxConnections to {share}: raise the egress's limit of open files"
+            );
+            self.plan.report(Problem::new(&first.key, message));
+        }
         let cluster = self.charge_health_check(mesh_name, cluster, &outbound.health_checks);
 
         let encode = || envoy::cluster_and_routes(&cluster, route_table.as_ref());
@@ -456,6 +466,15 @@ impl Egress<'_> {
     }
 }
 
+/// Returns the subsets that an external service has without any route: the whole, and the tags of each resource.
+fn own_subsets(service: &Service) -> BTreeSet<Tags> {
+    let mut subsets = BTreeSet::from([Tags::new()]);
+    if service.is_tag() {
+        subsets.extend(service.facts.externals.iter().map(|external| subset_tags(&external.tags)));
+    }
+    subsets
+}
+
 /// Estimates the memory of a cluster of external servers, with its filter chain.
 fn external_bytes(cluster: &ClusterPlan, access: &Access) -> u64 {
     let servers = match &cluster.discovery {
@@ -476,24 +495,6 @@ fn external_bytes(cluster: &ClusterPlan, access: &Access) -> u64 {
         + tls
         + priorities * cluster.balancer.min_table_bytes()
         + access.matchers() as u64 * MATCHER_BYTES
-}
-
-/// Counts the HTTP/1 external services of a mesh and the subsets that routes select, rounded up to a power of two. They
-/// share the egress's connections, because Envoy keeps one open for each concurrent request and limits them only by cluster.
-fn count_http1_services(mesh: &MeshWorld) -> u32 {
-    let mut count = 0;
-    for service in mesh.services() {
-        let externals = service
-            .facts
-            .externals
-            .iter()
-            .filter(|external| external.protocol == Protocol::Http)
-            .count();
-        if externals > 0 {
-            count += externals + service.subset_tags().filter(|tags| !tags.is_empty()).count();
-        }
-    }
-    u32::try_from(count.next_power_of_two()).unwrap_or(u32::MAX)
 }
 
 /// Returns how many addresses the servers of a cluster can resolve to.

@@ -202,12 +202,13 @@ impl Sidecar<'_> {
         cluster
     }
 
-    /// Adds a cluster without servers, if `destination` is an external service that the proxy may not call.
+    /// Adds clusters without servers, if `destination` is an external service that the proxy may not call.
     pub(super) fn add_denied_cluster(&mut self, destination: &Destination) {
         let mut used = ExternalUse::default();
         let cluster = self.cluster(destination, &ClusterSettings::OUTBOUND, &mut used);
         if used.is_direct() && used.servers.is_empty() {
             self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
+            self.plan.clusters.push(self.world.cache().clusters.intern(&cluster.for_mirror(0)));
         }
     }
 

@@ -30,7 +30,7 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
     };
     let (routes, has_conflict) = collect_sni_routes(world, &mut plan.problems);
     for route in &routes {
-        let cluster = ClusterPlan::passthrough(&route.sni, &route.name).with_share_of(proxy, 1);
+        let cluster = ClusterPlan::passthrough(&route.sni, &route.name).with_share_of(proxy);
         plan.clusters.push(world.cache().clusters.intern(&cluster));
         plan.endpoints.push(route.endpoints.without(&plan.loop_addresses));
     }

@@ -801,3 +801,31 @@ fn producer_pays_for_the_headers_of_each_match() {
     assert_eq!(skipped(&configure([route(json!([]))])), [""; 0]);
     assert_eq!(skipped(&configure([route(filters)])), ["route"]);
 }
+
+#[test]
+fn subsets_of_routes_displace_no_health_check_at_the_egress() {
+    let external = |name: &str| {
+        let mut tags = Value::from_iter((0..8).map(|bit| (format!("t{bit}"), "a")));
+        tags["kuma.io/service"] = name.into();
+        json!({"type": "ExternalService", "mesh": "default", "name": name, "tags": tags,
+            "networking": {"address": "example.com:80"}})
+    };
+    let select = |bits: usize| {
+        let tags = (0..8).filter(|bit| bits & (1 << bit) != 0).map(|bit| (format!("t{bit}"), "a"));
+        let mut rule = rule("Exact", &format!("/{bits}"));
+        let backend =
+            json!({"kind": "MeshServiceSubset", "name": "bank", "tags": Value::from_iter(tags)});
+        rule["default"] = json!({"backendRefs": [backend]});
+        rule
+    };
+    let to = json!({"targetRef": {"kind": "Mesh"}, "default": {"tcp": {}}});
+    let check = policy("MeshHealthCheck", "check", json!({"to": [to]}));
+
+    let documents =
+        [external("bank"), external("pay"), check, producer_route((1..200).map(select))];
+    let egress = configure_zone_proxy(Kind::ZoneEgress, documents);
+    assert_eq!(skipped(&egress), ["check"]);
+
+    let pay = egress.config.clusters["external|pay{mesh=default}|"].any();
+    assert_eq!(Cluster::decode(&*pay.value).unwrap().health_checks.len(), 1);
+}
