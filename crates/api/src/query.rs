@@ -20,6 +20,8 @@ use crate::tokens::ZoneTokenRequest;
 pub const AGENT_TYPE_URL: &str = "type.higuma.io/higuma.agent.v1.Query";
 /// The node metadata key with which an agent declares that it answers queries.
 pub const AGENT_QUERIES_KEY: &str = "higuma.queries";
+/// Precedes the name of the mesh in a metadata key of each cluster of an egress, for its agent.
+pub const CLUSTER_MESH_PREFIX: &str = "higuma.mesh/";
 /// The nonce of [`AgentQuery::Traffic`], and of every report that follows.
 pub const TRAFFIC_NONCE: &str = "traffic";
 /// The maximum size of one traffic report, which a zone keeps in memory for each proxy.

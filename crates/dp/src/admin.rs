@@ -1,5 +1,6 @@
 //! Client for Envoy's admin interface.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,6 +22,11 @@ const LISTENER_STATS: &str = "/stats?format=json&filter=^listener_manager\\.(lds
 /// Only inbounds terminate TLS.
 const INBOUND_CONNECTION_STATS: &str =
     "/stats?format=json&usedonly&filter=^http\\..*\\.downstream_cx_ssl_active$";
+const UPSTREAM_CONNECTION_STATS: &str = "/stats?type=Gauges&usedonly&filter=\\.upstream_cx_active$";
+/// Enough for 100,000 clusters.
+const MAX_CLUSTER_STATS_BYTES: usize = 32 << 20;
+/// Envoy accepts 60 KiB of request headers.
+const MAX_URL_BYTES: usize = 48 << 10;
 
 /// A failed admin request, or the reason Envoy is not ready.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -107,6 +113,35 @@ impl Admin {
     /// Returns whether another proxy has an mTLS connection open to an HTTP inbound.
     pub(crate) async fn has_http_callers(&self) -> Result<bool, AdminError> {
         Ok(self.stats(INBOUND_CONNECTION_STATS).await?.stats.iter().any(|stat| stat.value > 0))
+    }
+
+    /// Returns the number of open upstream connections, by the stat name of their clusters.
+    pub(crate) async fn upstream_connections(&self) -> Result<BTreeMap<String, u64>, AdminError> {
+        let page = self.page(UPSTREAM_CONNECTION_STATS, MAX_CLUSTER_STATS_BYTES).await?;
+        let parse = |line: &str| {
+            let (cluster, count) =
+                line.strip_prefix("cluster.")?.split_once(".upstream_cx_active: ")?;
+            Some((cluster.to_owned(), count.parse().ok()?))
+        };
+        Ok(page.lines().filter_map(parse).collect())
+    }
+
+    /// Overrides runtime values. An empty value removes an override. After an error, some may have changed.
+    pub(crate) async fn modify_runtime(
+        &self,
+        values: &[(String, String)],
+    ) -> Result<(), AdminError> {
+        let mut remaining = values.iter().peekable();
+        while remaining.peek().is_some() {
+            let mut url = Url::parse(&self.url("/")).expect("invariant: the admin URL is valid");
+            while url.as_str().len() < MAX_URL_BYTES
+                && let Some((key, value)) = remaining.next()
+            {
+                url.query_pairs_mut().append_pair(key, value);
+            }
+            self.post(&format!("/runtime_modify?{}", url.query().unwrap_or_default())).await?;
+        }
+        Ok(())
     }
 
     async fn stats(&self, path: &str) -> Result<Stats, AdminError> {

@@ -39,6 +39,7 @@ mod settings;
 mod state;
 mod status;
 mod template;
+mod upstream_limit;
 
 pub use admin::{Admin, AdminAddress, AdminError};
 pub use args::{ProxyArgs, RunArgs};

@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures::future::OptionFuture;
 use higuma_model::Kind;
 use higuma_serve::{HttpServer, Metrics, Readiness, Tasks, diagnostics, listen};
 use serde_json::Value;
@@ -282,6 +283,11 @@ impl Proxy {
         tracing::info!(pid = envoy.id(), admin = %self.agent.admin, "Envoy started");
         let probe = (envoy.admin().clone(), envoy.is_dynamic());
         let replicas = replicas::discover(&self.settings.control_plane, &self.document);
+        let limiter = self
+            .agent
+            .upstreams
+            .as_ref()
+            .map(|upstreams| upstreams.run(envoy.id(), envoy.admin().clone()));
         tokio::select! {
             exit = envoy.exited() => {
                 self.metrics.up.set(0);
@@ -290,6 +296,7 @@ impl Proxy {
             }
             never = self.watch_readiness(probe.0, probe.1) => match never {},
             never = replicas => match never {},
+            Some(never) = OptionFuture::from(limiter) => match never {},
             never = redirect::monitor(&self.readiness), if self.sidecar.dns_port.is_some() => {
                 match never {}
             }

@@ -8,7 +8,7 @@ mod accepted;
 mod listeners;
 mod queries;
 mod socket;
-mod wire;
+pub(crate) mod wire;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -32,6 +32,7 @@ use crate::host::DEFAULT_CAPABILITIES;
 use crate::ports::Ports;
 use crate::scrape::IssuedConfigs;
 use crate::status::{Link, Status};
+use crate::upstream_limit::UpstreamLimiter;
 use crate::{AdminAddress, ControlPlane, lock};
 pub(crate) use accepted::{AckTracker, Resources};
 use socket::Downstream;
@@ -54,6 +55,7 @@ pub(crate) struct Relay<'a> {
     pub(crate) status: &'a Status,
     pub(crate) accepted: &'a Mutex<AckTracker>,
     pub(crate) scrapes: &'a IssuedConfigs,
+    pub(crate) upstreams: Option<&'a UpstreamLimiter>,
     pub(crate) ports: &'a Ports,
     pub(crate) admin: &'a AdminAddress,
     /// Once cancelled, no new stream is opened: it could register a proxy that has left.
@@ -309,6 +311,9 @@ impl Relay<'_> {
     async fn send(&self, envoy: &mpsc::Sender<Bytes>, message: Bytes) -> Result<(), CloseReason> {
         let response = wire::Response::decode(message.clone())?;
         self.scrapes.record(&response.type_url, &response.resources)?;
+        if let Some(upstreams) = self.upstreams {
+            upstreams.record(&response)?;
+        }
         lock(self.accepted).on_response(&message)?;
         envoy.send(message).await.map_err(|_| CloseReason::Envoy)
     }

@@ -19,6 +19,8 @@ use crate::objects::Manifest;
 
 /// Range of the interval between checks while a change has not converged.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
+/// The interval otherwise. Another change can make a proxy skip a resource that has converged.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Kubernetes allows 32 KiB.
 const MAX_MESSAGE_CHARS: usize = 4096;
@@ -92,13 +94,15 @@ struct ConfirmedVersions(BTreeMap<Source, Option<u64>>);
 
 impl ConfirmedVersions {
     /// Returns the objects whose conditions may still change. A new leader trusts those that it finds.
-    fn open<'a>(&mut self, all: &'a Outcomes) -> Vec<(&'a Source, &'a Outcome)> {
+    fn open<'a>(&mut self, all: &'a Outcomes, applied: &Applied) -> Vec<(&'a Source, &'a Outcome)> {
         self.0.retain(|source, _| all.contains_key(source));
 
         let mut open = Vec::new();
         for (source, outcome) in all {
             let confirmed = self.0.entry(source.clone()).or_insert_with(|| outcome.version());
-            if *confirmed != outcome.version() || !outcome.has_converged() {
+            let is_skipped =
+                outcome.key.as_ref().is_some_and(|key| applied.skipped.contains_key(key));
+            if *confirmed != outcome.version() || !outcome.has_converged() || is_skipped {
                 open.push((source, outcome));
             }
         }
@@ -127,8 +131,8 @@ pub(crate) async fn report(
         let all = outcomes.borrow_and_update().clone();
         patched
             .retain(|source, old| all.get(source).is_some_and(|it| Arc::ptr_eq(&it.manifest, old)));
-        let open = confirmed.open(&all);
-        let applied = if open.is_empty() { Default::default() } else { target.applied().await };
+        let applied = if all.is_empty() { Applied::default() } else { target.applied().await };
+        let open = confirmed.open(&all, &applied);
         let mut is_waiting = false;
         for (source, outcome) in open {
             let conditions = outcome.conditions(&applied, &now());
@@ -143,10 +147,10 @@ pub(crate) async fn report(
                 patched.insert(source.clone(), outcome.manifest.clone());
             }
         }
+        let delay = if is_waiting { backoff.next_delay() } else { RECHECK_INTERVAL };
         tokio::select! {
             Ok(()) = outcomes.changed() => backoff = new_backoff(),
-            () = tokio::time::sleep(backoff.next_delay()), if is_waiting => {}
-            else => std::future::pending().await,
+            () = tokio::time::sleep(delay) => {}
         }
     }
 }
@@ -182,21 +186,27 @@ mod tests {
     use crate::objects::Retained as _;
 
     #[test]
-    fn new_version_of_the_same_generation_must_converge_again() {
+    fn must_converge_again_after_a_new_version_or_a_skip() {
         let conditions = json!([{"type": "Converged", "status": "True", "observedGeneration": 1}]);
         let object = json!({"metadata": {"name": "deny", "uid": "1", "generation": 1}, "status": {"conditions": conditions}});
         let manifest = Arc::new(Manifest::parse(serde_json::from_value(object).unwrap()).unwrap());
         let source = (Kind::MeshTrafficPermission, ("shop".into(), "deny".into()), false);
+        let key = Key::new(Kind::MeshTrafficPermission, "default", "deny.shop");
         let stored_at = |version| {
-            let outcome = Outcome { manifest: manifest.clone(), key: None, result: Ok(version) };
+            let outcome =
+                Outcome { manifest: manifest.clone(), key: Some(key.clone()), result: Ok(version) };
             Outcomes::unit(source.clone(), outcome)
         };
 
+        let mut applied = Applied::default();
         let mut confirmed = ConfirmedVersions::default();
-        assert_eq!(confirmed.open(&stored_at(5)).len(), 0);
-        assert_eq!(confirmed.open(&stored_at(6)).len(), 1);
+        assert_eq!(confirmed.open(&stored_at(5), &applied).len(), 0);
+        assert_eq!(confirmed.open(&stored_at(6), &applied).len(), 1);
 
         confirmed.record(&source, &stored_at(6)[&source], &conditions);
-        assert_eq!(confirmed.open(&stored_at(6)).len(), 0);
+        assert_eq!(confirmed.open(&stored_at(6), &applied).len(), 0);
+
+        applied.skipped.insert(key.clone(), "over quota".into());
+        assert_eq!(confirmed.open(&stored_at(6), &applied).len(), 1);
     }
 }

@@ -25,6 +25,16 @@ const TIMERS: [(&str, TimerLimit); 5] = [
 ];
 const MIN_INTERVAL: TimerLimit = TimerLimit::AtLeast(Duration::from_secs(1));
 
+/// The counts in a `to` item that multiply a client's connections and work for each call.
+const COUNTS: [&str; 5] = [
+    "default.http.numRetries",
+    "default.http.hostSelectionMaxAttempts",
+    "default.grpc.numRetries",
+    "default.tcp.maxConnectAttempt",
+    "default.loadBalancer.leastRequest.choiceCount",
+];
+const MAX_PRODUCER_COUNT: u64 = 20;
+
 enum TimerLimit {
     AtLeast(Duration),
     AtMost(Duration),
@@ -135,7 +145,7 @@ impl PolicyRole {
             return Err(Violation::new("to", reason));
         }
 
-        check_timers(spec)?;
+        check_ranges(spec)?;
 
         let Some(required) = requirements.first() else { return Ok(()) };
         let reason = format!(
@@ -163,22 +173,31 @@ impl PolicyRole {
     }
 }
 
-/// Checks the [`TIMERS`] of a producer policy.
-fn check_timers(spec: &Value) -> Result<(), Violation> {
+/// Checks the [`TIMERS`] and [`COUNTS`] of a producer policy.
+fn check_ranges(spec: &Value) -> Result<(), Violation> {
     for (index, item) in items(&spec["to"]).iter().enumerate() {
+        let value = |field: &str| field.split('.').fold(item, |value, name| &value[name]);
+        let out_of_range = |field: &str, bound: String| {
+            let reason = format!(
+                "must be {bound} in a producer policy, because it runs in the proxies of its clients"
+            );
+            Violation::new(format!("to[{index}].{field}"), reason)
+        };
+
         for (timer, limit) in TIMERS {
-            let value = timer.split('.').fold(item, |value, name| &value[name]);
-            let Some(duration) = value.as_str().and_then(parse_go) else { continue };
+            let Some(duration) = value(timer).as_str().and_then(parse_go) else { continue };
             let bound = match limit {
                 TimerLimit::AtLeast(min) if duration < min => format!("at least {min:?}"),
                 TimerLimit::AtMost(max) if duration > max => format!("at most {max:?}"),
                 _ => continue,
             };
+            return Err(out_of_range(timer, bound));
+        }
 
-            let reason = format!(
-                "must be {bound} in a producer policy, because it runs in the proxies of its clients"
-            );
-            return Err(Violation::new(format!("to[{index}].{timer}"), reason));
+        for field in COUNTS {
+            if value(field).as_u64().is_some_and(|count| count > MAX_PRODUCER_COUNT) {
+                return Err(out_of_range(field, format!("at most {MAX_PRODUCER_COUNT}")));
+            }
         }
     }
     Ok(())

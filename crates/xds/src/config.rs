@@ -96,12 +96,24 @@ pub(crate) struct References {
     pub(crate) is_placeholder: bool,
     /// Whether this is a cluster that Envoy acknowledges only after its first health checks.
     pub(crate) has_health_check: bool,
+    pub(crate) urgency: Urgency,
     /// See [`ListenerPlan::has_producer_timeouts`](crate::plan::ListenerPlan).
     pub(crate) has_producer_timeouts: bool,
     /// For an HTTP listener, the size of the access logs in its plan.
     pub(crate) log_bytes: usize,
     /// For a placeholder, the route or filter that the retained listener may subscribe to.
     pub(crate) standby: Vec<(ResourceType, NamedResource)>,
+}
+
+/// When a cluster must not wait for the health checks of others.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    #[default]
+    Never,
+    /// It leads to the application, whose clients learn of a new inbound at once.
+    WhenAdded,
+    /// It lists the external servers that are permitted.
+    WhenChanged,
 }
 
 /// A resource with its name.

@@ -34,7 +34,7 @@ use std::sync::Arc;
 pub use config::{Config, Encoded, ResourceType, ResourceUpdate, Resources};
 pub use dependencies::{Dependencies, PlanState};
 pub use disruption::disruptions;
-pub use envoy::{BootstrapRequest, bootstrap, unwritable_log};
+pub use envoy::{BootstrapRequest, bootstrap, secrets, unwritable_log};
 pub use footprint::{Footprint, FootprintExceeded};
 pub use higuma_policy::ANY_SERVICE;
 pub use higuma_policy::services::MeshService;

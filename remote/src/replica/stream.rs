@@ -81,7 +81,7 @@ pub(crate) struct ProxyStream {
     queued: Option<QueuedPlan>,
     /// Whether a change may have made the queued plan's reduction unnecessary.
     is_reduction_outdated: bool,
-    /// When to send permissions and endpoints alone, unless a plan has included them.
+    /// When to send certificates, permissions and endpoints alone, unless a plan has included them.
     urgent_deadline: Option<Instant>,
     /// Whether the latest configuration was withheld, so that `plan` is outdated.
     is_over_quota: bool,
@@ -201,8 +201,7 @@ impl ProxyStream {
             if let Some(response) = self.out.pop_front() {
                 self.zone.metrics.sent(&response.type_url);
                 self.agent.on_response();
-                self.pacer
-                    .record(self.session.take_drained_outbounds(), self.plan.outbound_count());
+                self.pace_after_response();
                 return Some(Ok(response));
             }
 
@@ -292,6 +291,7 @@ impl ProxyStream {
             self.starting = false;
             self.connection.mark_listening();
         }
+        self.resume_if_warm();
         self.record_acks();
         Ok(())
     }

@@ -134,12 +134,12 @@ async fn unfinished_bodies_are_rejected_before_they_are_buffered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn denial_and_endpoints_reach_a_proxy_whose_outbounds_do_not_fit() {
+async fn urgent_updates_reach_a_proxy_whose_outbounds_do_not_fit() {
     let zone = Zone::start_with(tempfile::tempdir().unwrap(), Vec::new(), |args| {
         args.quota.push("mesh.planning=192KiB".parse().unwrap());
     });
     let mtls = json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]});
-    let mesh = json!({"type": "Mesh", "name": "default", "mtls": mtls});
+    let mut mesh = json!({"type": "Mesh", "name": "default", "mtls": mtls});
     assert_eq!(zone.put("/meshes/default", &mesh).await.0, 201);
 
     let deny = async |caller: &str| {
@@ -191,6 +191,14 @@ async fn denial_and_endpoints_reach_a_proxy_whose_outbounds_do_not_fit() {
     deny("intruder").await;
     wait_for(&mut envoy.resources, "the denial", TIMEOUT, mentions("intruder")).await.unwrap();
     wait_for(&mut envoy.resources, "a new filter chain", TIMEOUT, mentions("mtls-1"))
+        .await
+        .unwrap();
+
+    let secrets = |all: &higuma_testkit::Resources| all["secret"].clone();
+    let before = secrets(&envoy.resources.borrow());
+    mesh["mtls"]["backends"][0]["dpCert"] = json!({"rotation": {"expiration": "2h"}});
+    assert_eq!(zone.put("/meshes/default", &mesh).await.0, 200);
+    wait_for(&mut envoy.resources, "a new certificate", TIMEOUT, |all| secrets(all) != before)
         .await
         .unwrap();
     assert!(is_frozen(&status().await));

@@ -4,11 +4,11 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use rustix::process::{Resource, getrlimit};
 use serde_json::{Value, json};
 
 use super::Request;
 use crate::AdminAddress;
+use crate::upstream_limit::FileLimit;
 
 /// Envoy's reconnect back-off also paces the agent's attempts to reach the zone. The zone's grace
 /// period after a restart relies on the maximum.
@@ -84,11 +84,8 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
 
 /// Makes an ingress or an egress reject the connections that it has no files for, because Envoy would crash.
 fn limit_connections(config: &mut Value) {
-    // Each connection takes two. The rest are for health checks and idle upstream connections.
-    const FILES_PER_CONNECTION: u64 = 3;
-
-    let Some(files) = getrlimit(Resource::Nofile).maximum else { return };
-    let connections = (files / FILES_PER_CONNECTION).to_string();
+    let Some(files) = FileLimit::inherited() else { return };
+    let connections = files.downstream_connections().to_string();
     let monitor = json!({
         "name": "envoy.resource_monitors.global_downstream_max_connections",
         "typedConfig": {

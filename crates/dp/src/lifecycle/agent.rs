@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, OnceLock};
 
 use higuma_dns::NameTable;
+use higuma_model::Kind;
 use higuma_serve::{Metrics, Readiness};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
@@ -15,12 +16,15 @@ use crate::scrape::IssuedConfigs;
 use crate::settings::Settings;
 use crate::state::{Cache, StateDir};
 use crate::status::{Link, Status};
+use crate::upstream_limit::UpstreamLimiter;
 use crate::{AdminAddress, ControlPlane, ProxyArgs, ProxyDocument, Sidecar, expiry, lock, reload};
 
 pub(super) struct Agent {
     pub(super) admin: AdminAddress,
     pub(super) status: Status,
     pub(super) scrapes: Arc<IssuedConfigs>,
+    /// Set for an egress.
+    pub(super) upstreams: Option<UpstreamLimiter>,
     control_plane: ControlPlane,
     sockets: Sockets,
     state: Option<StateDir>,
@@ -60,6 +64,7 @@ impl Agent {
             admin: settings.admin.map_or_else(|| AdminAddress::Socket(sockets.admin()), Into::into),
             status: Status::default(),
             scrapes: Arc::default(),
+            upstreams: (document.kind == Kind::ZoneEgress).then(UpstreamLimiter::default),
             cache: Mutex::new(cache),
             bootstrap: OnceLock::new(),
             accepted: Mutex::new(accepted),
@@ -157,8 +162,19 @@ impl Agent {
         leaving: &CancellationToken,
     ) -> std::convert::Infallible {
         let Self { control_plane, status, accepted, scrapes, sockets, admin, .. } = self;
-        Relay { control_plane, request, status, accepted, scrapes, ports, admin, leaving }
-            .run(sockets, cached)
-            .await
+        let upstreams = self.upstreams.as_ref();
+        Relay {
+            control_plane,
+            request,
+            status,
+            accepted,
+            scrapes,
+            upstreams,
+            ports,
+            admin,
+            leaving,
+        }
+        .run(sockets, cached)
+        .await
     }
 }

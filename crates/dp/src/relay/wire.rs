@@ -19,6 +19,7 @@ use crate::control_plane::Body;
 
 pub(super) const PATH: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
+pub(crate) const CLUSTER: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 pub(super) const GRPC: &str = "application/grpc";
 
 /// A compression flag and a 32-bit length.
@@ -47,16 +48,16 @@ pub(super) struct Request {
 
 /// `envoy.service.discovery.v3.DeltaDiscoveryResponse`
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Response {
+pub(crate) struct Response {
     /// Each is an encoded [`Resource`].
     #[prost(bytes = "bytes", repeated, tag = "2")]
-    pub(super) resources: Vec<Bytes>,
+    pub(crate) resources: Vec<Bytes>,
     #[prost(string, tag = "4")]
-    pub(super) type_url: String,
+    pub(crate) type_url: String,
     #[prost(string, tag = "5")]
-    pub(super) nonce: String,
+    pub(crate) nonce: String,
     #[prost(string, repeated, tag = "6")]
-    pub(super) removed: Vec<String>,
+    pub(crate) removed: Vec<String>,
 }
 
 /// `envoy.service.discovery.v3.Resource`
@@ -66,6 +67,22 @@ pub(super) struct Resource {
     pub(super) version: String,
     #[prost(string, tag = "3")]
     pub(super) name: String,
+}
+
+/// A [`Resource`] with its content.
+#[derive(Message)]
+pub(crate) struct TypedResource {
+    #[prost(message, optional, tag = "2")]
+    pub(crate) any: Option<Any>,
+    #[prost(string, tag = "3")]
+    pub(crate) name: String,
+}
+
+/// `google.protobuf.Any`
+#[derive(Message)]
+pub(crate) struct Any {
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) value: Bytes,
 }
 
 /// Any message whose first three fields are length-delimited.

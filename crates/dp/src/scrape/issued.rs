@@ -11,9 +11,9 @@ use prost::{DecodeError, Message};
 
 use super::SCRAPE_CONFIG_HEADER;
 use crate::lock;
+use crate::relay::wire::{CLUSTER, TypedResource};
 
 const ROUTES: &str = "type.googleapis.com/envoy.config.route.v3.RouteConfiguration";
-const CLUSTER: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 
 /// The names of the resources that send requests to the agent. Unlike in an outbound's routes, only a
 /// patch can add request headers to them.
@@ -35,7 +35,7 @@ impl IssuedConfigs {
         }
 
         for encoded in resources {
-            let Resource { any, name } = Resource::decode(encoded.clone())?;
+            let TypedResource { any, name } = TypedResource::decode(encoded.clone())?;
             let message = any.unwrap_or_default().value;
             let options = match type_url {
                 ROUTES if name.starts_with(ROUTES_PREFIX) => route_headers(message)?,
@@ -78,22 +78,6 @@ fn health_check_headers(encoded: Bytes) -> Result<Vec<HeaderValueOption>, Decode
     let checks = Cluster::decode(encoded)?.health_checks;
     let http_checks = checks.into_iter().filter_map(|check| check.http);
     Ok(http_checks.flat_map(|check| check.request_headers_to_add).collect())
-}
-
-/// `envoy.service.discovery.v3.Resource`
-#[derive(Message)]
-struct Resource {
-    #[prost(message, optional, tag = "2")]
-    any: Option<Any>,
-    #[prost(string, tag = "3")]
-    name: String,
-}
-
-/// `google.protobuf.Any`
-#[derive(Message)]
-struct Any {
-    #[prost(bytes = "bytes", tag = "2")]
-    value: Bytes,
 }
 
 /// `envoy.config.route.v3.RouteConfiguration`
@@ -157,6 +141,7 @@ struct HeaderValue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::relay::wire::Any;
 
     fn routes(name: &str, value: &str) -> Bytes {
         let key = SCRAPE_CONFIG_HEADER.to_owned();
@@ -164,7 +149,7 @@ mod tests {
         let route = Route { request_headers_to_add: vec![HeaderValueOption { header }] };
         let virtual_hosts = vec![VirtualHost { routes: vec![route] }];
         let value = RouteConfiguration { virtual_hosts }.encode_to_vec().into();
-        Resource { any: Some(Any { value }), name: name.to_owned() }.encode_to_vec().into()
+        TypedResource { any: Some(Any { value }), name: name.to_owned() }.encode_to_vec().into()
     }
 
     #[test]

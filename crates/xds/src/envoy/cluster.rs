@@ -13,13 +13,14 @@ use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_optio
     ExplicitHttpConfig, UpstreamProtocolOptions,
 };
 use envoy_types::pb::google::protobuf::{Any, ListValue, Struct, UInt64Value, Value, value};
+use higuma_api::query::CLUSTER_MESH_PREFIX;
 use higuma_policy::plan::{Limit, LoadBalancer};
 
 use super::message::{
     address, ads, boolean, duration, host_metadata, limit, pack, text_value, uint32, unless_default,
 };
 use super::{health, protocol, tls};
-use crate::config::{Encoded, NamedResource, References};
+use crate::config::{Encoded, NamedResource, References, Urgency};
 use crate::plan::{ClusterPlan, Discovery, HttpPool, Server};
 use crate::world::{Endpoint, Endpoints};
 
@@ -38,6 +39,10 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
         } else {
             plan.stat_name.clone()
         },
+        metadata: plan.mesh.as_ref().map(|mesh| core::Metadata {
+            filter_metadata: [(format!("{CLUSTER_MESH_PREFIX}{mesh}"), Struct::default())].into(),
+            ..Default::default()
+        }),
         connect_timeout: duration(plan.connect_timeout),
         upstream_connection_options: Some(pb::UpstreamConnectionOptions {
             tcp_keepalive: keepalive,
@@ -63,8 +68,15 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
     set_balancer(&mut cluster, plan.balancer);
     set_discovery(&mut cluster, plan);
 
-    let refs =
-        References { has_health_check: plan.health_check.is_some(), ..References::default() };
+    let has_health_check = plan.health_check.is_some();
+    let urgency = match &plan.discovery {
+        Discovery::Static(_) if !has_health_check => Urgency::WhenAdded,
+        Discovery::Servers(servers) if servers.is_empty() || !has_health_check => {
+            Urgency::WhenChanged
+        }
+        _ => Urgency::Never,
+    };
+    let refs = References { has_health_check, urgency, ..References::default() };
     (plan.name.clone(), Encoded::new(cluster, refs))
 }
 

@@ -47,10 +47,8 @@ use crate::world::Endpoints;
 
 /// Builds the Envoy configuration for `plan`.
 pub(crate) fn config(plan: &ProxyPlan, identities: &[(Arc<str>, Identity)]) -> Config {
-    // Without a certificate, Envoy waits for the secrets and never falls back to plaintext.
-    let identities = identities.iter().filter(|(_, identity)| !identity.ca_pem.is_empty());
     Config {
-        secrets: identities.flat_map(|(mesh, identity)| tls::secrets(mesh, identity)).collect(),
+        secrets: identities.iter().flat_map(|(mesh, identity)| secrets(mesh, identity)).collect(),
         clusters: plan.clusters.iter().map(|plan| plan.encoded(cluster::encode)).collect(),
         endpoints: plan.endpoints.iter().map(|plan| endpoints(plan)).collect(),
         listeners: plan.listeners.iter().map(listener).collect(),
@@ -63,6 +61,15 @@ pub(crate) fn config(plan: &ProxyPlan, identities: &[(Arc<str>, Identity)]) -> C
             .sum(),
         hostnames: plan.hostnames.iter().map(|plan| plan.encoded(hostname)).collect(),
     }
+}
+
+/// Encodes a proxy's certificate and the CAs that it trusts in `mesh`, as named SDS resources.
+pub fn secrets(mesh: &str, identity: &Identity) -> Vec<NamedResource> {
+    // Without a certificate, Envoy waits for the secrets and never falls back to plaintext.
+    if identity.ca_pem.is_empty() {
+        return Vec::new();
+    }
+    Vec::from_iter(tls::secrets(mesh, identity))
 }
 
 /// Encodes a cluster and, if it carries HTTP, its route table.

@@ -35,6 +35,8 @@ const TIMER_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct ClusterPlan {
     pub(crate) name: Arc<str>,
     pub(crate) stat_name: String,
+    /// At an egress, the mesh that its connections are charged to.
+    pub(crate) mesh: Option<Arc<str>>,
     pub(crate) discovery: Discovery,
     /// The source address of connections, if it matters.
     pub(crate) source: Option<IpAddr>,
@@ -109,6 +111,7 @@ impl ClusterPlan {
             stat_name: names::stat(name),
             probes_peers: discovery == Discovery::Eds,
             discovery,
+            mesh: None,
             source: None,
             connect_timeout: settings.connect,
             http: None,

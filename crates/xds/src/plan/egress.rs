@@ -246,8 +246,10 @@ impl Egress<'_> {
             if route.sni.len() <= names::MAX_SNI_BYTES && !self.passthrough.contains_key(&route.sni)
             {
                 self.passthrough.insert(route.sni.clone(), route.fallback.clone());
-                let cluster =
-                    ClusterPlan::passthrough(&route.sni, &route.name).with_share_of(self.proxy);
+                let cluster = ClusterPlan {
+                    mesh: Some(service.settings.mesh.clone()),
+                    ..ClusterPlan::passthrough(&route.sni, &route.name).with_share_of(self.proxy)
+                };
                 self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
                 self.plan.endpoints.push(route.endpoints.without(&self.plan.loop_addresses));
             }
@@ -371,6 +373,7 @@ impl Egress<'_> {
         problems.into_iter().for_each(&mut report);
         let cluster = ClusterPlan {
             stat_name: names::stat(&format!("{mesh_name}_{}", names::short(&service.name))),
+            mesh: Some(mesh_name.clone()),
             balancer: settings.balancer.unwrap_or_default(),
             ..ClusterPlan::external(
                 &name,

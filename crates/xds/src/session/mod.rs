@@ -5,7 +5,7 @@
 //!   their endpoints. A cluster is removed only once unreferenced. Updates thus drop no requests.
 //! - **NACKs.** A rejected response is bisected to find the invalid resource, which is not resent
 //!   until it changes. The previous version and its clusters stay in effect.
-//! - At most one response per type is in flight.
+//! - At most one response per type is in flight, except that urgent clusters do not wait for health checks.
 //!
 //! The caller handles transport, authentication and timers.
 
@@ -75,6 +75,7 @@ pub struct Session {
     acked: Option<Versions>,
     last_nonce: u64,
     drained_outbounds: usize,
+    started_health_checks: bool,
 }
 
 impl Session {
@@ -180,6 +181,16 @@ impl Session {
         std::mem::take(&mut self.drained_outbounds)
     }
 
+    /// Returns whether the responses since the last call have clusters that warm until their first health check.
+    pub fn take_started_health_checks(&mut self) -> bool {
+        std::mem::take(&mut self.started_health_checks)
+    }
+
+    /// Returns whether the client is working through its configuration, and needs no newer one to finish.
+    pub fn is_warming(&self) -> bool {
+        order::is_warming(self)
+    }
+
     /// Estimates the bytes held for client-supplied names and versions that are not part of the
     /// configuration. Takes time linear in the number of names.
     pub fn unmatched_bytes(&self) -> usize {
@@ -253,7 +264,10 @@ impl Session {
     fn next_responses(&mut self) -> Vec<DeltaDiscoveryResponse> {
         let mut responses = Vec::new();
         for kind in ResourceType::ALL {
-            responses.extend(self.next_response(kind, self.target.unwrap_or_default()));
+            responses.extend(self.next_response(kind));
+            if kind == ResourceType::Cluster {
+                responses.extend(self.overtaking_response());
+            }
         }
         if self.is_synced() {
             self.acked = self.target;
@@ -261,11 +275,18 @@ impl Session {
         responses
     }
 
-    fn next_response(
-        &mut self,
-        kind: ResourceType,
-        versions: Versions,
-    ) -> Option<DeltaDiscoveryResponse> {
+    /// Returns the [`order::overtaking_clusters`]. The acknowledgment of this response is ignored.
+    fn overtaking_response(&mut self) -> Option<DeltaDiscoveryResponse> {
+        let mut clusters = order::overtaking_clusters(self);
+        let subscription = self.subscription_mut(ResourceType::Cluster);
+        clusters.retain(|(name, cluster)| subscription.mark_sent_early(name, cluster));
+        if clusters.is_empty() {
+            return None;
+        }
+        Some(self.response(ResourceType::Cluster, &clusters, &[]))
+    }
+
+    fn next_response(&mut self, kind: ResourceType) -> Option<DeltaDiscoveryResponse> {
         if !self.subscription(kind).can_send() {
             return None;
         }
@@ -281,20 +302,32 @@ impl Session {
             });
             self.drained_outbounds += drained.count();
         }
+        self.started_health_checks |=
+            upserts.iter().any(|(_, resource)| resource.refs().has_health_check);
 
+        let response = self.response(kind, &upserts, &removed);
+        let nonce = response.nonce.clone();
+        self.resend_dependents(kind, &upserts);
+        self.subscription_mut(kind).mark_sent(InFlight { nonce, upserts, removed });
+        Some(response)
+    }
+
+    fn response(
+        &mut self,
+        kind: ResourceType,
+        upserts: &[NamedResource],
+        removed: &[Arc<str>],
+    ) -> DeltaDiscoveryResponse {
         self.last_nonce += 1;
-        let nonce = self.last_nonce.to_string();
-        let response = DeltaDiscoveryResponse {
+        let versions = self.target.unwrap_or_default();
+        DeltaDiscoveryResponse {
             system_version_info: format!("{}/{}", versions.owner, versions.local),
             resources: upserts.iter().map(|(name, encoded)| resource(name, encoded)).collect(),
             type_url: kind.url(),
             removed_resources: removed.iter().map(ToString::to_string).collect(),
-            nonce: nonce.clone(),
+            nonce: self.last_nonce.to_string(),
             ..Default::default()
-        };
-        self.resend_dependents(kind, &upserts);
-        self.subscription_mut(kind).mark_sent(InFlight { nonce, upserts, removed });
-        Some(response)
+        }
     }
 }
 

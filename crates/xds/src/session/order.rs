@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{MAX_RESPONSE_BYTES, Session};
-use crate::config::{Encoded, NamedResource, ResourceType};
+use crate::config::{Encoded, NamedResource, ResourceType, Urgency};
 use crate::envoy::chains;
 use crate::names;
 
@@ -95,6 +95,31 @@ pub(super) fn are_listeners_warm(session: &Session) -> bool {
     !session.subscription(ResourceType::Listener).awaits_first()
         && can_serve(session)
         && is_settled(session, ResourceType::Secret)
+}
+
+/// Returns whether the client is working through its configuration, and needs no newer one to finish.
+pub(super) fn is_warming(session: &Session) -> bool {
+    let secrets = session.subscription(ResourceType::Secret).table();
+    let has_certificates = secrets.subscribed().all(|name| secrets.is_desired(name));
+    has_certificates && !(are_listeners_warm(session) && is_settled(session, ResourceType::Cluster))
+}
+
+/// Returns the urgent clusters that would wait for a health check of another service. Envoy applies further
+/// clusters meanwhile, but acknowledges none.
+pub(super) fn overtaking_clusters(session: &Session) -> Vec<NamedResource> {
+    let clusters = session.subscription(ResourceType::Cluster);
+    let is_listening =
+        session.subscription(ResourceType::Listener).table().acked().next().is_some();
+    if !is_listening || !clusters.in_flight().any(|(_, cluster)| cluster.refs().has_health_check) {
+        return Vec::new();
+    }
+
+    let is_urgent = |(name, cluster): &NamedResource| match cluster.refs().urgency {
+        Urgency::Never => false,
+        Urgency::WhenAdded => !clusters.has(name),
+        Urgency::WhenChanged => clusters.has(name),
+    };
+    clusters.pending().filter(is_urgent).collect()
 }
 
 /// Returns whether the client has accepted or rejected every resource of a type that can be sent.

@@ -356,6 +356,19 @@ impl Subscription {
         self.in_flight = Some(in_flight);
     }
 
+    /// Records that a resource was sent while another response is in flight. Returns false if it already was.
+    /// It counts as present, but is sent again to be acknowledged.
+    pub(super) fn mark_sent_early(&mut self, name: &Arc<str>, encoded: &Encoded) -> bool {
+        let version = format!("unconfirmed-{}", encoded.version());
+        if self.has_version(name, &version) {
+            return false;
+        }
+
+        self.table.set_acked(name, Some(ClientState::Version(version.into())));
+        self.resend.insert(name.clone());
+        true
+    }
+
     /// Forces these resources to be sent, either now or when the client subscribes to them.
     pub(super) fn mark_for_resend(&mut self, names: Vec<Arc<str>>) {
         let needs_resend = |name: &Arc<str>| {

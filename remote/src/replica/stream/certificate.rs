@@ -1,6 +1,6 @@
 //! Issues and renews the certificate of a stream's proxy.
 
-use higuma_xds::{Proxy, ProxyConfig, configure_with};
+use higuma_xds::{Proxy, ProxyConfig, ResourceType, Versions, configure_with, secrets};
 use tonic::Status;
 
 use super::ProxyStream;
@@ -35,6 +35,32 @@ impl ProxyStream {
         let now = now();
         let proxy_now = self.connection.clock().map_or(now, ProxyClock::now);
         Conditions { now, proxy_now, resumed: self.resumed, degraded: self.zone.is_degraded() }
+    }
+
+    /// Updates the certificates, CAs and revocation lists that the proxy already has. Its next plan reports any error.
+    pub(super) fn send_certificates(&mut self, view: &View) {
+        self.verified = self.connection.verified().unwrap_or_else(|| self.verified.clone());
+        if self.reauthenticate().is_err() {
+            return;
+        }
+
+        let conditions = self.conditions();
+        for (mesh, credential) in &mut self.credentials {
+            let issued = Credential::for_proxy(
+                &view.snapshot,
+                (&self.proxy.zone, mesh),
+                &self.verified,
+                Some(credential),
+                conditions,
+            );
+            let Ok(Some(issued)) = issued else { continue };
+            *credential = issued;
+
+            let updates = secrets(mesh, &credential.identity)
+                .into_iter()
+                .map(|secret| (ResourceType::Secret, secret));
+            self.out.extend(self.session.on_update(updates, Versions::default()));
+        }
     }
 
     /// Generates the configuration with the proxy's certificates. Also returns why any could not be issued.

@@ -1,25 +1,31 @@
-//! Limits how fast a sidecar's outbound listeners are replaced.
+//! Limits how fast a proxy's configuration is replaced.
 //!
 //! Envoy keeps a replaced or removed listener for its whole drain time. An owner that changes its services or producer
 //! policies constantly could therefore multiply the memory of all its clients.
+//!
+//! A changed cluster warms until its first health check ends. An owner whose servers do not respond could therefore keep
+//! its clients from ever starting, or from confirming a version.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The time in which all of a proxy's outbounds, and [`EXTRA_LISTENERS`] more, can be replaced. No plan waits longer.
+/// The time in which all of a proxy's outbounds, and [`EXTRA_LISTENERS`] more, can be replaced.
 const WINDOW: Duration = Duration::from_secs(15);
 /// These take about 7 MB while they drain.
 const EXTRA_LISTENERS: usize = 128;
+/// How long a plan waits for the previous one to warm. A producer's health check takes at most a third of this.
+const WARMING_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A leaky bucket of drained listeners.
 pub(super) struct Pacer {
+    warming_deadline: Option<Instant>,
+    /// When the leaky bucket of drained listeners is empty.
     empty_at: Instant,
 }
 
 impl Pacer {
     pub(super) fn new() -> Self {
-        Self { empty_at: Instant::now() }
+        Self { warming_deadline: None, empty_at: Instant::now() }
     }
 
     /// Records that `drained` listeners were replaced or removed in a proxy that now has `outbounds`.
@@ -30,13 +36,33 @@ impl Pacer {
         self.empty_at = (self.empty_at.max(now) + cost).min(now + 2 * WINDOW);
     }
 
+    pub(super) fn start_warming(&mut self) {
+        self.warming_deadline = Some(Instant::now() + WARMING_TIMEOUT);
+    }
+
+    pub(super) fn is_warming(&self) -> bool {
+        self.warming_deadline.is_some()
+    }
+
+    pub(super) fn finish_warming(&mut self) {
+        self.warming_deadline = None;
+    }
+
     /// Lets the next plan start at once.
     pub(super) fn skip_delay(&mut self) {
-        self.empty_at -= self.delay();
+        self.finish_warming();
+        self.empty_at -= self.drain_delay();
     }
 
     /// Returns how long the next plan must wait.
     pub(super) fn delay(&self) -> Duration {
+        let warming = self
+            .warming_deadline
+            .map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        self.drain_delay().max(warming.unwrap_or_default())
+    }
+
+    fn drain_delay(&self) -> Duration {
         self.empty_at.saturating_duration_since(Instant::now() + WINDOW)
     }
 }

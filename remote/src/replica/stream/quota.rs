@@ -8,9 +8,7 @@ use futures::future::BoxFuture;
 use higuma_meter::Interrupted;
 use higuma_model::{Account, Metric, QuotaScope, quota_remedy};
 use higuma_serve::run_blocking;
-use higuma_xds::{
-    Footprint, Proxy, ProxyConfig, ProxyKind, Reduction, ResourceType, Versions, World,
-};
+use higuma_xds::{Footprint, Proxy, ProxyConfig, ProxyKind, Reduction, Versions, World};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -19,7 +17,7 @@ use crate::replica::limits::{Caller, Job, PlanOwner, Turn};
 use crate::replica::pods;
 use crate::zone::Zone;
 
-/// How long permissions and endpoints wait for the rest of the configuration.
+/// How long certificates, permissions and endpoints wait for the rest of the configuration.
 const MAX_URGENT_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the footprint of a new stream. Ingresses and egresses belong to the administrators.
@@ -84,6 +82,29 @@ impl ProxyStream {
         }
     }
 
+    /// Delays the next plan for what the latest responses make Envoy do.
+    pub(super) fn pace_after_response(&mut self) {
+        self.pacer.record(self.session.take_drained_outbounds(), self.plan.outbound_count());
+
+        // A running egress gets denials only through plans.
+        let can_wait = self.proxy.kind == ProxyKind::Sidecar || self.starting;
+        if self.session.take_started_health_checks() && can_wait && self.session.is_warming() {
+            self.pacer.start_warming();
+        }
+    }
+
+    /// Starts the plan that has waited for the previous one to warm.
+    pub(super) fn resume_if_warm(&mut self) {
+        if !self.pacer.is_warming() || self.session.is_warming() {
+            return;
+        }
+
+        self.pacer.finish_warming();
+        if let Some(QueuedPlan { job, reduction, .. }) = self.queued.take() {
+            self.enqueue(job, reduction);
+        }
+    }
+
     fn enqueue(&mut self, job: Job, reduction: Option<Reduction>) {
         let delay = self.pacer.delay();
         let turn = self.zone.limits.planners.turn(job, self.plan_owner());
@@ -127,8 +148,8 @@ impl ProxyStream {
         Ok(())
     }
 
-    /// Sends permissions and endpoints ahead of a plan that is slow or does not fit. Other owners decide how many
-    /// outbounds a proxy has, and must not be able to delay a denial or a failover. This confirms no version.
+    /// Sends certificates, permissions and endpoints ahead of a plan that is slow or does not fit. Other owners decide
+    /// how many outbounds a proxy has, and must not be able to delay a denial or a failover. This confirms no version.
     pub(super) async fn send_urgent_updates(&mut self) {
         self.urgent_deadline = None;
         if !self.resumed && !self.is_active() {
@@ -142,6 +163,7 @@ impl ProxyStream {
         }
 
         run_blocking(|| {
+            self.send_certificates(&view);
             for compute in [World::permissions, World::all_endpoints] {
                 if let Ok(updates) =
                     turn.limits.run(|| compute(&view.world, &self.proxy, &self.plan))
@@ -157,16 +179,10 @@ impl ProxyStream {
     }
 
     /// Queues a plan that skips more policies than were `tried`. If there are none, the proxy keeps what it has and
-    /// confirms no newer version. It gets only the certificates of the `rejected` configuration.
+    /// confirms no newer version.
     fn reduce(&mut self, tried: Option<&Reduction>, reason: &str, rejected: Option<&ProxyConfig>) {
         if let Some(next) = Reduction::next(tried, reason.to_owned(), rejected) {
             return self.enqueue(Job::Plan, Some(next));
-        }
-
-        if let Some(ProxyConfig { config, .. }) = rejected {
-            let updates =
-                config.secrets.clone().into_iter().map(|secret| (ResourceType::Secret, secret));
-            self.out.extend(self.session.on_update(updates, Versions::default()));
         }
 
         self.is_over_quota = true;

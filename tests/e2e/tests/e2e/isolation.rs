@@ -2,6 +2,8 @@
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::time::Duration;
 
 use higuma_e2e::*;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -370,6 +372,73 @@ async fn slow_health_check_does_not_freeze_the_egress() -> Result<()> {
     lab.finish()
 }
 
+/// Returns a health check of `api` that gets no response.
+fn unanswered_check(timeout: &str, interval_seconds: u32) -> String {
+    let conf = json!({
+        "timeout": timeout,
+        "interval": format!("{interval_seconds}s"),
+        "http": {"disabled": true},
+        "tcp": {"receive": ["eHl6"]},
+    });
+    let to = json!({"targetRef": {"kind": "MeshService", "name": "api"}, "default": conf});
+    json!({"type": "MeshHealthCheck", "name": "api", "spec": {"to": [to]}}).to_string()
+}
+
+#[tokio::test]
+async fn proxy_starts_and_confirms_while_a_health_check_keeps_changing() -> Result<()> {
+    let lab = Lab::loopback(one_zone()).await?;
+    let change_constantly = async {
+        let mut ticks = ticker(Duration::from_millis(300));
+        for interval in 100..u32::MAX {
+            ticks.tick().await;
+            apply(&lab, &unanswered_check("2s", interval), "--yes").ok().await?;
+        }
+        anyhow::Ok(())
+    };
+    let operate = async {
+        lab.restart("web-dp").await?;
+        apply(&lab, DENY_ALL, WAIT).ok().await.map(drop)
+    };
+
+    tokio::select! {
+        result = change_constantly => result?,
+        result = operate => result?,
+    }
+    lab.finish()
+}
+
+#[tokio::test]
+async fn denial_and_new_inbound_overtake_a_health_check() -> Result<()> {
+    let lab = Lab::loopback(one_zone()).await?;
+    lab.apply(&partner(&lab.local("api", port::APP)?.address.to_string(), "http")).await?;
+    wait_status(&lab, "partner", 200).await?;
+
+    let admin = lab.envoy_admin("web")?;
+    let shows = async |page: &str, text: &str| {
+        ensure!(admin.get(page).await?.body.contains(text), "{page} lacks {text}");
+        Ok(())
+    };
+    lab.pause("api-dp")?;
+    apply(&lab, &unanswered_check("1h", 100), "--yes").ok().await?;
+    eventually("a cluster warms", || shows("/stats", "warming_clusters: 1")).await?;
+
+    apply(&lab, &allow("allow-all", "nobody"), "--yes").ok().await?;
+    wait_status(&lab, "partner", 503).await?;
+
+    let mut web = lab.rest("remote-east")?.get("/meshes/default/dataplanes/web").await?.json()?;
+    web["networking"]["inbound"][0]["servicePort"] = 4321.into();
+    apply(&lab, &web.to_string(), "--yes").ok().await?;
+    eventually("the inbound changes", || {
+        shows("/config_dump?resource=dynamic_route_configs", ":4321|")
+    })
+    .await?;
+
+    shows("/clusters", ":4321|").await?;
+    shows("/stats", "warming_clusters: 1").await?;
+    lab.resume("api-dp")?;
+    lab.finish()
+}
+
 #[tokio::test]
 async fn configuration_is_limited_per_owner() -> Result<()> {
     let quota = Settings::new().flag("--quota", "service/default/web.configuration=48KiB");
@@ -484,17 +553,21 @@ async fn denial_closes_stream_through_the_egress() -> Result<()> {
     lab.finish()
 }
 
+/// Returns the settings of a process that can open 600 files. Writes a script to `dir`.
+fn with_few_files(dir: &Path) -> Result<Settings> {
+    let script = dir.join("higuma");
+    std::fs::write(
+        &script,
+        format!("#!/bin/sh\nulimit -n 600\nexec '{}' \"$@\"\n", binary()?.display()),
+    )?;
+    std::fs::set_permissions(&script, Permissions::from_mode(0o700))?;
+    Ok(Settings::new().binary(script))
+}
+
 #[tokio::test]
 async fn ingress_survives_more_connections_than_it_has_files() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let limited = dir.path().join("higuma");
-    std::fs::write(
-        &limited,
-        format!("#!/bin/sh\nulimit -n 600\nexec '{}' \"$@\"\n", binary()?.display()),
-    )?;
-    std::fs::set_permissions(&limited, Permissions::from_mode(0o700))?;
-
-    let topology = one_zone().ingress("east").configure("ingress", Settings::new().binary(limited));
+    let topology = one_zone().ingress("east").configure("ingress", with_few_files(dir.path())?);
     let lab = Lab::loopback(topology).await?;
     let ingress = lab.endpoint("web", "ingress-east", port::INGRESS)?;
     let admin = lab.envoy_admin("ingress-east")?;
@@ -516,5 +589,60 @@ async fn ingress_survives_more_connections_than_it_has_files() -> Result<()> {
     })
     .await?;
     assert_eq!(lab.child_pids("ingress-east")?, envoy);
+    lab.finish()
+}
+
+#[tokio::test]
+async fn mesh_cannot_take_all_files_of_the_egress() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let services = ["a", "b", "c", "d", "idle"];
+    let greedy =
+        services.into_iter().fold(Workload::new("greedy").mesh("other"), Workload::upstream);
+    let mesh = format!("{MTLS_MESH}routing: {{zoneEgress: true}}\n---\n{ALLOW_ALL}");
+    let topology = one_zone()
+        .egress("east")
+        .configure("egress", with_few_files(dir.path())?)
+        .manifests(&[&mesh, &mesh.replace("default", "other")])
+        .workload("east", greedy);
+    let lab = Lab::loopback(topology).await?;
+
+    let working = lab.local("api", port::APP)?.address.to_string();
+    let silent = lab.local("api", port::APP + 1)?;
+    let listener = silent.listen()?;
+    let no_timeout = "{type: MeshTimeout, mesh: other, name: none,
+        spec: {to: [{targetRef: {kind: Mesh}, default: {http: {requestTimeout: 0s}}}]}}";
+    let mut manifests = vec![partner(&working, "http"), no_timeout.to_owned()];
+    for name in services {
+        let address = if name == "idle" { working.clone() } else { silent.address.to_string() };
+        let mut service: Value = partner(&address, "http").replace("partner", name).parse()?;
+        service["mesh"] = "other".into();
+        manifests.push(service.to_string());
+    }
+    lab.apply(&manifests.join("\n---\n")).await?;
+
+    // Each service stays within its own limit. The agent is stopped, so that it finds all connections at once.
+    lab.signal("egress-east", Signal::STOP)?;
+    let mut connections = Vec::new();
+    for service in services[..4].repeat(50) {
+        let mut client = lab.upstream("greedy", service)?.connect().await?;
+        client.write_all(b"GET / HTTP/1.1\r\nHost: silent\r\n\r\n").await?;
+        let (accepted, _) = listener.accept().await?;
+        connections.extend([client, accepted]);
+    }
+    lab.signal("egress-east", Signal::CONT)?;
+
+    let admin = lab.envoy_admin("egress-east")?;
+    eventually("the mesh is at its limit", || async {
+        ensure!(admin.get("/runtime").await?.body.contains("idle{mesh=other}"));
+        Ok(())
+    })
+    .await?;
+    let idle = lab.upstream("greedy", "idle")?;
+    assert_eq!(idle.get("/").await?.status, 503);
+    assert_eq!(lab.upstream("web", "partner")?.get("/").await?.status, 200);
+
+    drop(listener);
+    drop(connections);
+    eventually("the mesh can connect again", || async { idle.get("/").await?.ok() }).await?;
     lab.finish()
 }

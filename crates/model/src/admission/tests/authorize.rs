@@ -222,6 +222,33 @@ fn producer_cannot_keep_its_clients_busy() {
 }
 
 #[test]
+fn producer_cannot_multiply_the_work_of_a_call() {
+    for (kind, conf) in [
+        ("MeshRetry", r#"{"http": {"numRetries": COUNT}}"#),
+        ("MeshRetry", r#"{"http": {"hostSelectionMaxAttempts": COUNT}}"#),
+        ("MeshRetry", r#"{"grpc": {"numRetries": COUNT}}"#),
+        ("MeshRetry", r#"{"tcp": {"maxConnectAttempt": COUNT}}"#),
+        (
+            "MeshLoadBalancingStrategy",
+            r#"{"loadBalancer": {"type": "LeastRequest", "leastRequest": {"choiceCount": COUNT}}}"#,
+        ),
+    ] {
+        let put = |count: &str| {
+            let conf: Value = conf.replace("COUNT", count).parse().unwrap();
+            let to = json!({"targetRef": {"kind": "MeshService", "name": "evil"}, "default": conf});
+            put_as(
+                &with_mesh(),
+                Principal::Administrator,
+                &in_namespace(resource(kind, json!({"to": [to]}))),
+            )
+        };
+
+        put("20").unwrap();
+        assert!(put("21").unwrap_err().to_string().contains("at most 20 in a producer policy"));
+    }
+}
+
+#[test]
 fn key_that_proxies_have_cannot_become_that_of_a_ca() {
     let mut state = with_secrets();
     store(&mut state, &external_with_key("root-key"));

@@ -1,0 +1,291 @@
+//! Shares the open files of an egress's Envoy among the meshes.
+//!
+//! Envoy crashes when it cannot open a socket. It limits upstream connections only by cluster, and a mesh decides
+//! how many clusters it has and how long its servers keep connections open. So the agent counts them, and stops
+//! the largest users from opening more. The limits are dynamic thresholds (Choudhury and Hahne, 1998): each is
+//! what is still free, so an idle mesh or service reserves nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bytes::Bytes;
+use higuma_api::query::CLUSTER_MESH_PREFIX;
+use higuma_serve::run_blocking;
+use prost::{DecodeError, Message};
+use rustix::process::{Resource, getrlimit};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::relay::wire::{CLUSTER, Response, TypedResource};
+use crate::{Admin, AdminError, lock};
+
+/// About as many connections as Envoy can open.
+const CONNECTIONS_PER_MILLISECOND: u64 = 30;
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Envoy's limit of open files.
+#[derive(Clone, Copy)]
+pub(crate) struct FileLimit(u64);
+
+impl FileLimit {
+    /// Returns the limit that Envoy inherits, if there is one.
+    pub(crate) fn inherited() -> Option<Self> {
+        getrlimit(Resource::Nofile).maximum.map(Self)
+    }
+
+    /// Returns how many connections an ingress or an egress accepts.
+    pub(crate) fn downstream_connections(self) -> u64 {
+        self.0 / 3
+    }
+
+    /// Returns the files for health checks, and for the connections that open between two polls.
+    fn reserve(self) -> u64 {
+        self.0 / 16
+    }
+
+    fn poll_interval(self) -> Duration {
+        Duration::from_millis(self.reserve() / CONNECTIONS_PER_MILLISECOND)
+            .clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+    }
+
+    /// Returns how many more upstream connections fit.
+    fn free(self, open_files: u64, upstream_connections: u64) -> u64 {
+        let used = open_files.max(upstream_connections + self.downstream_connections());
+        self.0.saturating_sub(used + self.reserve())
+    }
+
+    /// Returns whether a cluster that had all `open_files` would be at its limit.
+    fn is_near(self, open_files: u64) -> bool {
+        2 * open_files >= self.free(open_files, open_files)
+    }
+}
+
+/// One measurement of Envoy.
+#[derive(Default)]
+struct Usage {
+    open_files: u64,
+    /// By the stat name of their clusters. Empty unless the limit is near.
+    connections: BTreeMap<String, u64>,
+}
+
+struct MeshCluster {
+    mesh: String,
+    stat_name: String,
+    /// A removed cluster counts until its connections have closed.
+    is_removed: bool,
+}
+
+/// The clusters that the zone has given to an egress's Envoy, by name.
+#[derive(Default)]
+pub(crate) struct UpstreamLimiter {
+    clusters: Mutex<BTreeMap<String, MeshCluster>>,
+    changed: Notify,
+}
+
+impl UpstreamLimiter {
+    /// Records the clusters in a response that name their mesh.
+    pub(crate) fn record(&self, response: &Response) -> Result<(), DecodeError> {
+        if response.type_url != CLUSTER {
+            return Ok(());
+        }
+
+        let mut clusters = lock(&self.clusters);
+        for name in &response.removed {
+            if let Some(cluster) = clusters.get_mut(name) {
+                cluster.is_removed = true;
+            }
+        }
+        for encoded in &response.resources {
+            let TypedResource { any, name } = TypedResource::decode(encoded.clone())?;
+            let cluster = Cluster::decode(any.unwrap_or_default().value)?;
+            let Some(mesh) = cluster.mesh() else { continue };
+            clusters.insert(
+                name,
+                MeshCluster { mesh, stat_name: cluster.alt_stat_name, is_removed: false },
+            );
+        }
+
+        self.changed.notify_one();
+        Ok(())
+    }
+
+    /// Enforces the limits in the Envoy with process ID `pid`.
+    pub(crate) async fn run(&self, pid: u32, admin: Admin) -> Infallible {
+        let Some(limit) = FileLimit::inherited() else { return std::future::pending().await };
+        let mut breakers = CircuitBreakers::default();
+        let mut usage = Usage::default();
+        let mut next_poll = Instant::now();
+        loop {
+            tokio::select! {
+                // A mesh at its limit must not gain connections by adding clusters.
+                () = self.changed.notified() => {}
+                () = tokio::time::sleep_until(next_poll) => {
+                    match measure(pid, &admin, limit).await {
+                        Ok(measured) => usage = measured,
+                        Err(error) => tracing::debug!(%error, "failed to count upstream connections"),
+                    }
+                    next_poll = Instant::now() + limit.poll_interval();
+                    if !limit.is_near(usage.open_files) && breakers.are_all_closed() {
+                        continue;
+                    }
+                }
+            }
+
+            let full = self.full_clusters(limit, &usage);
+            if let Err(error) = breakers.set_open(full, &admin).await {
+                tracing::warn!(%error, "failed to limit upstream connections");
+            }
+        }
+    }
+
+    /// Returns the clusters that may open no connection: those whose connections, added to their mesh's, are as
+    /// many as are free. A mesh's largest clusters therefore leave room for its others.
+    fn full_clusters(&self, limit: FileLimit, usage: &Usage) -> BTreeSet<String> {
+        let connections = |stat_name: &str| usage.connections.get(stat_name).copied().unwrap_or(0);
+        let mut clusters = lock(&self.clusters);
+        clusters.retain(|_, cluster| !cluster.is_removed || connections(&cluster.stat_name) > 0);
+
+        // A stat name starts with the mesh, so only the mesh with the shorter name can choose to share one.
+        let mut owners = BTreeMap::new();
+        for MeshCluster { mesh, stat_name, .. } in clusters.values() {
+            let owner = owners.entry(stat_name).or_insert(mesh);
+            *owner = mesh.min(*owner);
+        }
+        let mut by_mesh = BTreeMap::<_, u64>::new();
+        for (stat_name, mesh) in owners {
+            *by_mesh.entry(mesh).or_default() += connections(stat_name);
+        }
+
+        let free = limit.free(usage.open_files, usage.connections.values().sum());
+        let mut full = BTreeSet::new();
+        for (name, cluster) in &*clusters {
+            let of_mesh = by_mesh.get(&cluster.mesh).unwrap_or(&0);
+            if connections(&cluster.stat_name) + of_mesh >= free {
+                full.insert(name.clone());
+            }
+        }
+        full
+    }
+}
+
+async fn measure(pid: u32, admin: &Admin, limit: FileLimit) -> Result<Usage, AdminError> {
+    // Counting the files takes none of Envoy's time. They are unreadable if its binary has file capabilities.
+    let listed = run_blocking(|| {
+        std::fs::read_dir(format!("/proc/{pid}/fd")).map(|files| files.count() as u64)
+    });
+    if let Ok(open_files) = listed
+        && !limit.is_near(open_files)
+    {
+        return Ok(Usage { open_files, connections: BTreeMap::new() });
+    }
+
+    let connections = admin.upstream_connections().await?;
+    let open_files = listed.unwrap_or_else(|_| connections.values().sum());
+    Ok(Usage { open_files, connections })
+}
+
+/// The clusters in which no request may wait for a connection. Envoy then opens none, but uses those that it has.
+#[derive(Default)]
+struct CircuitBreakers {
+    open: BTreeSet<String>,
+    /// The clusters of an update that Envoy has not confirmed.
+    unconfirmed: BTreeSet<String>,
+}
+
+impl CircuitBreakers {
+    async fn set_open(
+        &mut self,
+        clusters: BTreeSet<String>,
+        admin: &Admin,
+    ) -> Result<(), AdminError> {
+        if self.open.is_empty()
+            && let Some(cluster) = clusters.first()
+        {
+            tracing::warn!(
+                cluster,
+                "calls that need a new upstream connection are rejected: raise the limit of open files, or add egresses"
+            );
+        }
+        self.unconfirmed.extend(self.open.symmetric_difference(&clusters).cloned());
+        self.open = clusters;
+
+        let mut overrides = Vec::new();
+        for cluster in &self.unconfirmed {
+            let key = format!("circuit_breakers.{cluster}.default.max_pending_requests");
+            let value = if self.open.contains(cluster) { "0" } else { "" };
+            overrides.push((key, value.to_owned()));
+        }
+        admin.modify_runtime(&overrides).await?;
+        self.unconfirmed.clear();
+        Ok(())
+    }
+
+    fn are_all_closed(&self) -> bool {
+        self.open.is_empty() && self.unconfirmed.is_empty()
+    }
+}
+
+/// `envoy.config.cluster.v3.Cluster`
+#[derive(Message)]
+struct Cluster {
+    #[prost(message, optional, tag = "25")]
+    metadata: Option<Metadata>,
+    #[prost(string, tag = "28")]
+    alt_stat_name: String,
+}
+
+/// `envoy.config.core.v3.Metadata`
+#[derive(Message)]
+struct Metadata {
+    #[prost(btree_map = "string, bytes", tag = "1")]
+    filter_metadata: BTreeMap<String, Bytes>,
+}
+
+impl Cluster {
+    fn mesh(&self) -> Option<String> {
+        let mut keys = self.metadata.as_ref()?.filter_metadata.keys();
+        keys.find_map(|key| key.strip_prefix(CLUSTER_MESH_PREFIX)).map(str::to_owned)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Leaves 2,900 files for upstream connections.
+    const LIMIT: FileLimit = FileLimit(4_800);
+
+    /// Returns which of the clusters, named `MESH/SERVICE`, are full with these numbers of connections.
+    fn full(clusters: &[(&str, u64)]) -> Vec<String> {
+        let limiter = UpstreamLimiter::default();
+        let mut usage = Usage::default();
+        for &(name, connections) in clusters {
+            let mesh = name.split('/').next().unwrap().to_owned();
+            let stat_name = name.replace('/', "_");
+            usage.open_files += connections;
+            *usage.connections.entry(stat_name.clone()).or_default() += connections;
+            lock(&limiter.clusters)
+                .insert(name.to_owned(), MeshCluster { mesh, stat_name, is_removed: false });
+        }
+
+        let full = limiter.full_clusters(LIMIT, &usage);
+        assert!(full.is_empty() || LIMIT.is_near(usage.open_files));
+        Vec::from_iter(full)
+    }
+
+    #[test]
+    fn stops_the_largest_clusters_of_the_largest_mesh_first() {
+        assert_eq!(full(&[("a/x", 960), ("a/y", 0), ("b/x", 0)]), [""; 0]);
+        assert_eq!(full(&[("a/x", 970), ("a/y", 0), ("b/x", 0)]), ["a/x"]);
+        assert_eq!(full(&[("a/x", 1_450), ("a/y", 0), ("b/x", 400)]), ["a/x", "a/y"]);
+        assert_eq!(full(&[("a/x", 2_900), ("b/x", 0)]), ["a/x", "b/x"]);
+    }
+
+    #[test]
+    fn mesh_cannot_charge_another_by_sharing_a_stat_name() {
+        assert_eq!(full(&[("a/b_x", 1_000), ("a_b/x", 0)]), ["a/b_x"]);
+    }
+}
