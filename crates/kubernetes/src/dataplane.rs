@@ -309,7 +309,9 @@ impl Builder<'_> {
 
     fn sidecar(&mut self) -> Value {
         let (mut exposed, gateway) = (self.exposed_ports(), self.annotation(GATEWAY));
-        let own_service = format!("{}_{}_svc", self.pod.workload, self.identity.namespace);
+        // An owner reference can have any name, and underscores delimit the namespace.
+        let workload = self.pod.workload.replace('_', "-");
+        let own_service = format!("{workload}_{}_svc", self.identity.namespace);
         let mut networking = json!({});
         if gateway == "provided" || switch(gateway) == Some(true) {
             let first = exposed.into_iter().next().filter(|_| gateway != "provided");

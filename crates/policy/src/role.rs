@@ -9,7 +9,7 @@ use crate::capability::Requirement;
 use crate::duration::parse_go;
 use crate::kind::items;
 use crate::plan::HealthCheck;
-use crate::schema::log_format;
+use crate::schema::{log_format, regex};
 use crate::violation::Violation;
 
 /// Each can expand to 60 KiB of headers, in every request of a client.
@@ -34,6 +34,10 @@ const COUNTS: [&str; 5] = [
     "default.loadBalancer.leastRequest.choiceCount",
 ];
 const MAX_PRODUCER_COUNT: u64 = 20;
+
+/// The matchers in a `to` item for headers that the producer can make long. A regular expression could take seconds.
+const HEADER_MATCHERS: [&str; 2] =
+    ["default.http.retriableRequestHeaders", "default.http.retriableResponseHeaders"];
 
 enum TimerLimit {
     AtLeast(Duration),
@@ -145,7 +149,7 @@ impl PolicyRole {
             return Err(Violation::new("to", reason));
         }
 
-        check_ranges(spec)?;
+        check_client_work(spec)?;
 
         let Some(required) = requirements.first() else { return Ok(()) };
         let reason = format!(
@@ -173,11 +177,11 @@ impl PolicyRole {
     }
 }
 
-/// Checks the [`TIMERS`] and [`COUNTS`] of a producer policy.
-fn check_ranges(spec: &Value) -> Result<(), Violation> {
+/// Checks the [`TIMERS`], [`COUNTS`] and [`HEADER_MATCHERS`] of a producer policy.
+fn check_client_work(spec: &Value) -> Result<(), Violation> {
     for (index, item) in items(&spec["to"]).iter().enumerate() {
         let value = |field: &str| field.split('.').fold(item, |value, name| &value[name]);
-        let out_of_range = |field: &str, bound: String| {
+        let must_be = |field: &str, bound: String| {
             let reason = format!(
                 "must be {bound} in a producer policy, because it runs in the proxies of its clients"
             );
@@ -191,12 +195,18 @@ fn check_ranges(spec: &Value) -> Result<(), Violation> {
                 TimerLimit::AtMost(max) if duration > max => format!("at most {max:?}"),
                 _ => continue,
             };
-            return Err(out_of_range(timer, bound));
+            return Err(must_be(timer, bound));
+        }
+
+        for field in HEADER_MATCHERS {
+            if regex::compiled_bytes(value(field)) > 0 {
+                return Err(must_be(field, "free of regular expressions".to_owned()));
+            }
         }
 
         for field in COUNTS {
             if value(field).as_u64().is_some_and(|count| count > MAX_PRODUCER_COUNT) {
-                return Err(out_of_range(field, format!("at most {MAX_PRODUCER_COUNT}")));
+                return Err(must_be(field, format!("at most {MAX_PRODUCER_COUNT}")));
             }
         }
     }

@@ -110,7 +110,7 @@ pub(crate) struct References {
 pub(crate) enum Urgency {
     #[default]
     Never,
-    /// It leads to the application, whose clients learn of a new inbound at once.
+    /// It leads to the application or to a pod, whose clients learn of it at once.
     WhenAdded,
     /// It lists the external servers that are permitted.
     WhenChanged,

@@ -226,6 +226,38 @@ impl World {
         updates
     }
 
+    /// Returns the listeners and clusters for the current pods of headless Services, which take the place of endpoints.
+    /// They are grouped by namespace, and each cluster precedes its listeners.
+    pub fn headless_pods(
+        &self,
+        proxy: &Proxy,
+        state: &PlanState,
+    ) -> BTreeMap<String, Vec<ResourceUpdate>> {
+        let mut by_namespace = BTreeMap::<_, Vec<_>>::new();
+        let Some(mut plan) = plan::plan_headless(self, proxy, state) else { return by_namespace };
+        let mut config = envoy::config(&plan, &[]);
+        patch::apply(self.quotas(), proxy, &mut plan, &mut config);
+
+        for planned in &plan.listeners {
+            let Some((name, listener)) = config.listeners.remove_entry(&*planned.name()) else {
+                continue;
+            };
+            let namespace = planned.service.as_deref().and_then(Destination::namespace_of);
+            let resources =
+                by_namespace.entry(namespace.unwrap_or_default().to_owned()).or_default();
+            for cluster in &listener.refs().clusters {
+                resources.extend(
+                    config
+                        .clusters
+                        .remove_entry(cluster)
+                        .map(|cluster| (ResourceType::Cluster, cluster)),
+                );
+            }
+            resources.push((ResourceType::Listener, (name, listener)));
+        }
+        by_namespace
+    }
+
     /// Returns whether `services`, and the policies of their meshes, are identical in `other`.
     pub fn services_unchanged(&self, services: &BTreeSet<ServiceKey>, other: &Self) -> bool {
         services.iter().all(|(mesh, service)| match (self.mesh(mesh), other.mesh(mesh)) {

@@ -44,6 +44,15 @@ fn pod_without_an_exposed_port_is_named_after_its_workload() {
 }
 
 #[test]
+fn owner_reference_cannot_hide_the_namespace_of_a_service() {
+    let mut owned = pod();
+    owned["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": "x.io/v1", "kind": "X", "name": "a_b", "uid": "1"}]);
+    let cluster = Cluster { pods: table(&[owned]), services: table(&[]), ..cluster() };
+    assert_eq!(networking(&cluster)["inbound"][0]["tags"]["kuma.io/service"], "a-b_shop_svc");
+}
+
+#[test]
 fn services_of_one_port_share_the_most_specific_protocol() {
     let mut plain = service();
     (plain["metadata"]["name"], plain["spec"]["ports"][0]["appProtocol"]) =

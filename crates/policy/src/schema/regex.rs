@@ -1,7 +1,9 @@
 //! Validation of regular expressions for Envoy, which uses RE2. Only the syntax that RE2 and the
 //! `regex` crate have in common is accepted. Envoy runs RE2 on bytes, not on code points.
 //!
-//! Patterns are only parsed. Translating one can take seconds, because it folds the case of Unicode classes.
+//! Validation only parses patterns. Translating one can take seconds, because it folds the case of Unicode classes.
+
+mod ambiguity;
 
 use regex_syntax::ast::parse::ParserBuilder;
 use regex_syntax::ast::{
@@ -45,17 +47,19 @@ pub(crate) fn check(pattern: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Estimates Envoy's memory for the compiled `RegularExpression` matches within a configuration.
+/// Estimates Envoy's memory for the compiled `RegularExpression` matches within a configuration, while in use.
 pub(crate) fn compiled_bytes(conf: &Value) -> u64 {
     /// Three times the largest measured value, because compiling also takes time on Envoy's main thread.
     const INSTRUCTION_BYTES: u64 = 32;
 
     match conf {
         Value::Object(_) if conf["type"] == "RegularExpression" => {
+            higuma_meter::checkpoint();
             let pattern = conf["value"].as_str().unwrap_or_default();
             let ast = ParserBuilder::new().nest_limit(MAX_DEPTH).build().parse(pattern);
             let instructions = ast.ok().and_then(|ast| size(&ast, 1).ok());
-            instructions.unwrap_or(MAX_PROGRAM_SIZE) * INSTRUCTION_BYTES
+            let instructions = instructions.unwrap_or(MAX_PROGRAM_SIZE);
+            instructions * INSTRUCTION_BYTES + ambiguity::matching_bytes(pattern, instructions)
         }
         Value::Object(fields) => fields.values().map(compiled_bytes).sum(),
         Value::Array(items) => items.iter().map(compiled_bytes).sum(),

@@ -70,7 +70,9 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
 
     let has_health_check = plan.health_check.is_some();
     let urgency = match &plan.discovery {
-        Discovery::Static(_) if !has_health_check => Urgency::WhenAdded,
+        Discovery::Static(_) | Discovery::OriginalDestination if !has_health_check => {
+            Urgency::WhenAdded
+        }
         Discovery::Servers(servers) if servers.is_empty() || !has_health_check => {
             Urgency::WhenChanged
         }

@@ -88,11 +88,15 @@ impl Outbound {
     /// Returns whether this plan's clusters can reach the current endpoints of `service`.
     pub(crate) fn can_reach(&self, mesh: &MeshWorld, service: &Service) -> bool {
         let planned = self.inputs.services.iter().find(|(name, _)| *name == service.name);
-        let Some((_, Some(planned))) = planned else { return false };
+        let Some((_, planned)) = planned else { return false };
 
-        self.inputs.mode == (mesh.mtls.sends_tls, mesh.uses_egress())
-            && planned.protocol == service.facts.protocol
-            && planned.identities.is_superset(&service.facts.identities)
+        // A client keeps the listener of a service without instances, and has no endpoint to lose.
+        let with_instances = planned.as_ref().filter(|facts| facts.protocol.is_some());
+        let is_compatible = with_instances.is_none_or(|planned| {
+            planned.protocol == service.facts.protocol
+                && planned.identities.is_superset(&service.facts.identities)
+        });
+        is_compatible && self.inputs.mode == (mesh.mtls.sends_tls, mesh.uses_egress())
     }
 
     /// Returns the services that the plan depends on.

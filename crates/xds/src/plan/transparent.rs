@@ -139,6 +139,17 @@ impl Sidecar<'_> {
         }
     }
 
+    /// Adds only the pods of the headless Services that the proxy can reach.
+    pub(super) fn add_all_headless(&mut self) {
+        for name in self.mesh.reachable(&self.proxy.key) {
+            higuma_meter::checkpoint();
+            let is_headless = self.world.cluster_addresses(name).any(|address| address.is_none());
+            if is_headless && let Some(service) = self.mesh.service(name) {
+                self.add_headless(service);
+            }
+        }
+    }
+
     fn add_hostname(&mut self, hostname: &HostnamePlan) {
         self.plan.hostnames.push(self.world.cache().hostnames.intern(hostname));
     }

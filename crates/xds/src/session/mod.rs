@@ -18,6 +18,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use envoy_types::pb::envoy::service::discovery::v3::{
@@ -37,6 +38,9 @@ use subscription::MAX_NAMES_BYTES;
 /// Maximum size of the resources in one response, well below the common 4 MiB gRPC limit. A larger
 /// resource is sent alone.
 pub const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
+
+/// The resources that one owner can add between two configurations. Listeners take about 1 MB of Envoy's memory.
+const MAX_ADDITIONS: usize = 128;
 
 /// An invalid discovery request. The caller should close the stream.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -76,6 +80,8 @@ pub struct Session {
     last_nonce: u64,
     drained_outbounds: usize,
     started_health_checks: bool,
+    /// The number of resources that each owner has added to the configuration.
+    additions: BTreeMap<String, usize>,
 }
 
 impl Session {
@@ -124,6 +130,7 @@ impl Session {
         for kind in ResourceType::ALL {
             self.subscription_mut(kind).replace(std::mem::take(config.resources_mut(kind)));
         }
+        self.additions.clear();
         self.target = Some(versions);
         self.next_responses()
     }
@@ -145,6 +152,24 @@ impl Session {
             self.subscription_mut(kind).set(name, encoded);
         }
         self.target = Some(target.max(versions));
+        self.next_responses()
+    }
+
+    /// Adds the resources that the configuration lacks, up to a limit for each owner, until the next one is set.
+    pub fn on_additions(
+        &mut self,
+        by_owner: BTreeMap<String, Vec<ResourceUpdate>>,
+    ) -> Vec<DeltaDiscoveryResponse> {
+        for (owner, resources) in by_owner {
+            let added = self.additions.entry(owner).or_default();
+            for (kind, (name, encoded)) in resources {
+                let subscription = &mut self.subscriptions[kind as usize];
+                if *added < MAX_ADDITIONS && !subscription.table().is_desired(&name) {
+                    subscription.set(name, encoded);
+                    *added += 1;
+                }
+            }
+        }
         self.next_responses()
     }
 

@@ -530,3 +530,21 @@ fn resumed_client_gets_updates_before_a_whole_configuration() {
     assert!(session.request(ack(&sent[0])).is_empty(), "nothing is removed");
     assert_eq!(session.acked_version(), None);
 }
+
+#[test]
+fn additions_are_limited_for_each_owner() {
+    let listeners = |owner: &str, count: usize| {
+        let names = Vec::from_iter((0..count).map(|number| format!("{owner}-{number}")));
+        let resources = config("", &names.join(" "), "").listeners.into_iter();
+        (owner.to_owned(), Vec::from_iter(resources.map(|listener| (Lds, listener))))
+    };
+    let desired = |session: &Session| session.subscription(Lds).table().desired().count();
+
+    let mut session = Session::new();
+    for _ in 0..2 {
+        session.on_config(config("", "shop-0", ""), at_version(1));
+        session.on_additions([listeners("evil", 1000)].into());
+        session.on_additions([listeners("evil", 2000), listeners("shop", 3)].into());
+        assert_eq!(desired(&session), MAX_ADDITIONS + 3);
+    }
+}

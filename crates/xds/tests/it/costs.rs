@@ -174,6 +174,25 @@ fn namespace_pays_for_the_pods_of_its_headless_services() {
 }
 
 #[test]
+fn restarted_pod_is_reachable_without_a_plan() {
+    let service = json!({"type": "ClusterService", "name": "api.evil", "ports": [{"port": 80, "service": SERVICE}]});
+    let without_pods = cases::snapshot(&cases::resources(&format!("{MESH}---\n{service}")));
+    let before = World::new(cases::ZONE, Loopback::Denied, &without_pods);
+    let state = higuma_xds::configure(&before, &web(), cases::identity()).dependencies.state;
+
+    let after = world([service]);
+    let planned = higuma_xds::configure(&after, &web(), cases::identity()).config;
+    let mut updates = after.all_endpoints(&web(), &state);
+    updates.extend(after.headless_pods(&web(), &state).remove("evil").unwrap());
+
+    let kinds = Vec::from_iter(updates.iter().map(|(kind, _)| *kind));
+    assert_eq!(kinds, [ResourceType::Endpoints, ResourceType::Cluster, ResourceType::Listener]);
+    for (kind, (name, encoded)) in updates {
+        assert_eq!(planned.resources(kind)[&name], encoded);
+    }
+}
+
+#[test]
 fn patches_cannot_be_multiplied_by_resources() {
     let patch = |name: &str, changes: Vec<Value>| {
         let changes =

@@ -175,6 +175,10 @@ impl ProxyStream {
                     self.out.extend(self.session.on_update(updates, Versions::default()));
                 }
             }
+            if let Ok(pods) = turn.limits.run(|| view.world.headless_pods(&self.proxy, &self.plan))
+            {
+                self.out.extend(self.session.on_additions(pods));
+            }
         });
     }
 

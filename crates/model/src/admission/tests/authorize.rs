@@ -249,6 +249,27 @@ fn producer_cannot_multiply_the_work_of_a_call() {
 }
 
 #[test]
+fn producer_cannot_run_regular_expressions_on_its_own_headers() {
+    for field in ["retriableRequestHeaders", "retriableResponseHeaders"] {
+        let put = |kind: &str| {
+            let conf = json!({"http": {field: [{"name": "x", "type": kind, "value": "a+"}]}});
+            let to = json!({"targetRef": {"kind": "MeshService", "name": "evil"}, "default": conf});
+            put_as(
+                &with_mesh(),
+                Principal::Administrator,
+                &in_namespace(resource("MeshRetry", json!({"to": [to]}))),
+            )
+        };
+
+        put("Prefix").unwrap();
+        assert_eq!(
+            invalid(put("RegularExpression").unwrap_err())[0].0,
+            format!("spec.to[0].default.http.{field}")
+        );
+    }
+}
+
+#[test]
 fn key_that_proxies_have_cannot_become_that_of_a_ca() {
     let mut state = with_secrets();
     store(&mut state, &external_with_key("root-key"));
