@@ -148,7 +148,8 @@ async fn stored_name_requires_covering_credential() {
     hostile.assert_rejected(&zone, "does not cover").await;
 
     let running = pay.connect(&zone).await.unwrap();
-    wait_for_overview(&zone, "connectTime").await;
+    // Unlike the connect time, this comes from the stored insight.
+    wait_for_overview(&zone, "Online").await;
     drop(running);
     wait_for_overview(&zone, "disconnectTime").await;
     hostile.assert_rejected(&zone, "does not cover").await;
