@@ -25,6 +25,8 @@ use crate::{Admin, AdminError, lock};
 const CONNECTIONS_PER_MILLISECOND: u64 = 30;
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Leaves room for the connections that open while a large update blocks Envoy's admin interface for five seconds.
+const MIN_SAFE_FILES: u64 = 256 << 10;
 
 /// Envoy's limit of open files.
 #[derive(Clone, Copy)]
@@ -53,8 +55,12 @@ impl FileLimit {
 
     /// Returns how many more upstream connections fit.
     fn free(self, open_files: u64, upstream_connections: u64) -> u64 {
-        let used = open_files.max(upstream_connections + self.downstream_connections());
-        self.0.saturating_sub(used + self.reserve())
+        let unused = self.0.saturating_sub(open_files + self.reserve());
+        let unreserved = self
+            .0
+            .saturating_sub(upstream_connections + self.downstream_connections() + self.reserve());
+        // A mesh can overshoot while Envoy is too busy to respond. The others then borrow from downstream connections.
+        unreserved.clamp(unused / 4, unused)
     }
 
     /// Returns whether a cluster that had all `open_files` would be at its limit.
@@ -115,6 +121,13 @@ impl UpstreamLimiter {
     /// Enforces the limits in the Envoy with process ID `pid`.
     pub(crate) async fn run(&self, pid: u32, admin: Admin) -> Infallible {
         let Some(limit) = FileLimit::inherited() else { return std::future::pending().await };
+        if limit.0 < MIN_SAFE_FILES {
+            tracing::warn!(
+                limit = limit.0,
+                "a burst of calls can exhaust the open files: raise LimitNOFILE or `ulimit -Hn` to {MIN_SAFE_FILES} or more"
+            );
+        }
+
         let mut breakers = CircuitBreakers::default();
         let mut usage = Usage::default();
         let mut next_poll = Instant::now();
@@ -281,7 +294,8 @@ mod tests {
         assert_eq!(full(&[("a/x", 960), ("a/y", 0), ("b/x", 0)]), [""; 0]);
         assert_eq!(full(&[("a/x", 970), ("a/y", 0), ("b/x", 0)]), ["a/x"]);
         assert_eq!(full(&[("a/x", 1_450), ("a/y", 0), ("b/x", 400)]), ["a/x", "a/y"]);
-        assert_eq!(full(&[("a/x", 2_900), ("b/x", 0)]), ["a/x", "b/x"]);
+        assert_eq!(full(&[("a/x", 3_500), ("b/x", 0)]), ["a/x"]);
+        assert_eq!(full(&[("a/x", 4_500), ("b/x", 0)]), ["a/x", "b/x"]);
     }
 
     #[test]

@@ -199,7 +199,7 @@ fn check_client_work(spec: &Value) -> Result<(), Violation> {
         }
 
         for field in HEADER_MATCHERS {
-            if regex::compiled_bytes(value(field)) > 0 {
+            if !regex::patterns(value(field)).is_empty() {
                 return Err(must_be(field, "free of regular expressions".to_owned()));
             }
         }

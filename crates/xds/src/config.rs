@@ -96,6 +96,8 @@ pub(crate) struct References {
     pub(crate) is_placeholder: bool,
     /// Whether this is a cluster that Envoy acknowledges only after its first health checks.
     pub(crate) has_health_check: bool,
+    /// For such a cluster at an egress, the same without its health check.
+    pub(crate) unchecked: Option<Arc<Encoded>>,
     pub(crate) urgency: Urgency,
     /// See [`ListenerPlan::has_producer_timeouts`](crate::plan::ListenerPlan).
     pub(crate) has_producer_timeouts: bool,
@@ -110,10 +112,11 @@ pub(crate) struct References {
 pub(crate) enum Urgency {
     #[default]
     Never,
-    /// It leads to the application or to a pod, whose clients learn of it at once.
+    /// Clients use it without waiting for this proxy.
     WhenAdded,
     /// It lists the external servers that are permitted.
     WhenChanged,
+    Always,
 }
 
 /// A resource with its name.

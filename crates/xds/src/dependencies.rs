@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use higuma_policy::{ANY_SERVICE, Destination};
 
+use crate::ProxyConfig;
 use crate::cache::Shared;
 use crate::config::{ResourceType, ResourceUpdate};
 use crate::envoy;
@@ -226,36 +227,35 @@ impl World {
         updates
     }
 
-    /// Returns the listeners and clusters for the current pods of headless Services, which take the place of endpoints.
-    /// They are grouped by namespace, and each cluster precedes its listeners.
-    pub fn headless_pods(
+    /// Returns the names of the outbound listeners in `next`, by the namespace of their service or else by the service.
+    /// It is empty if they do not fit into the configuration with this `state`.
+    pub fn listeners_by_owner(
         &self,
         proxy: &Proxy,
         state: &PlanState,
-    ) -> BTreeMap<String, Vec<ResourceUpdate>> {
-        let mut by_namespace = BTreeMap::<_, Vec<_>>::new();
-        let Some(mut plan) = plan::plan_headless(self, proxy, state) else { return by_namespace };
-        let mut config = envoy::config(&plan, &[]);
-        patch::apply(self.quotas(), proxy, &mut plan, &mut config);
-
-        for planned in &plan.listeners {
-            let Some((name, listener)) = config.listeners.remove_entry(&*planned.name()) else {
-                continue;
-            };
-            let namespace = planned.service.as_deref().and_then(Destination::namespace_of);
-            let resources =
-                by_namespace.entry(namespace.unwrap_or_default().to_owned()).or_default();
-            for cluster in &listener.refs().clusters {
-                resources.extend(
-                    config
-                        .clusters
-                        .remove_entry(cluster)
-                        .map(|cluster| (ResourceType::Cluster, cluster)),
-                );
-            }
-            resources.push((ResourceType::Listener, (name, listener)));
+        next: &ProxyConfig,
+    ) -> BTreeMap<Arc<str>, Vec<Arc<str>>> {
+        let mut by_owner = BTreeMap::<_, Vec<_>>::new();
+        let Some(mesh) = self.mesh(proxy.key.mesh()) else { return by_owner };
+        let whole = |state: &PlanState| state.whole.as_ref().map(Arc::as_ptr);
+        if whole(state) != whole(&next.dependencies.state) {
+            return by_owner;
         }
-        by_namespace
+
+        for listener in
+            next.listeners.iter().filter(|listener| listener.direction == plan::Direction::Outbound)
+        {
+            let Some(service) = &listener.service else { continue };
+            let home = mesh.facts(service).and_then(|facts| facts.namespaces.iter().next());
+            let owner = match home {
+                Some((namespace, _)) if !namespace.is_empty() => {
+                    format!("namespace {namespace}").into()
+                }
+                _ => service.clone(),
+            };
+            by_owner.entry(owner).or_default().push(listener.name().into());
+        }
+        by_owner
     }
 
     /// Returns whether `services`, and the policies of their meshes, are identical in `other`.

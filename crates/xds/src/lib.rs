@@ -60,6 +60,7 @@ pub struct ProxyConfig {
     /// The parts that were skipped, with the reasons.
     pub problems: Vec<Problem>,
     pub dependencies: Dependencies,
+    listeners: Vec<cache::Shared<plan::ListenerPlan>>,
 }
 
 /// Generates a proxy's configuration. Never fails: invalid policies are skipped and reported.
@@ -84,5 +85,5 @@ pub fn configure_with(
     let patched = patch::apply(world.quotas(), proxy, &mut plan, &mut config);
     let mut dependencies = Dependencies::new(proxy, &plan);
     dependencies.state.patched = patched.into();
-    ProxyConfig { config, problems: plan.problems, dependencies }
+    ProxyConfig { config, problems: plan.problems, dependencies, listeners: plan.listeners }
 }

@@ -27,8 +27,9 @@ const SETTLE_DELAY: Duration = Duration::from_secs(1);
 /// zones catch up.
 const DRAIN_DELAY: Duration = Duration::from_secs(11);
 
-/// Maximum time an unresponsive proxy can block a rollout.
-const ACK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum time an unresponsive proxy can block a rollout. A responsive one may wait for two rounds of a producer's
+/// health check, of 20 seconds each.
+const ACK_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Poll interval while a step is pending.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -42,8 +43,8 @@ struct Step {
     version: u64,
     /// Time at which all proxies were seen to have acknowledged the step.
     confirmed_at: Option<Instant>,
-    /// Deadline for acknowledgments if more steps follow. All steps share it, so a stuck proxy
-    /// delays a rollout only once.
+    /// Deadline for acknowledgments if more steps follow. It is renewed only if they arrive, so a stuck
+    /// proxy delays a rollout only once.
     deadline: Option<Instant>,
 }
 
@@ -103,11 +104,14 @@ impl Rollouts {
             let (mesh, version) = (progress.key.mesh(), progress.modified_at);
             let previous = self.0.remove(mesh);
             let deadline = previous.as_ref().and_then(|previous| previous.deadline);
-            let deadline = has_next_step(mesh).then(|| deadline.unwrap_or(now + ACK_TIMEOUT));
+            let mut deadline = has_next_step(mesh).then(|| deadline.unwrap_or(now + ACK_TIMEOUT));
             let mut confirmed_at =
                 previous.filter(|step| step.version == version).and_then(|step| step.confirmed_at);
-            if confirmed_at.is_none() && delivery.is_confirmed(mesh, version) {
-                confirmed_at = Some(now);
+            if (confirmed_at.is_none() || deadline.is_some())
+                && delivery.is_confirmed(mesh, version)
+            {
+                confirmed_at.get_or_insert(now);
+                deadline = None;
             }
             if confirmed_at.is_none() && deadline.is_some_and(|deadline| now > deadline) {
                 tracing::warn!(

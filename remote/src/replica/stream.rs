@@ -76,7 +76,9 @@ pub(crate) struct ProxyStream {
     plan: PlanState,
     footprint: Footprint,
     pacer: Pacer,
-    /// The version of the proxy's own resource when a plan was last requested.
+    /// The latest plan, if the pacer let only parts of it through. It keeps what the next can reuse.
+    deferred: Option<Box<PlanState>>,
+    /// The version of the proxy's own resource in the latest plan.
     own_version: Option<u64>,
     queued: Option<QueuedPlan>,
     /// Whether a change may have made the queued plan's reduction unnecessary.
@@ -168,6 +170,7 @@ impl ProxyStream {
             session: Session::new(),
             plan: PlanState::default(),
             pacer: Pacer::new(),
+            deferred: None,
             own_version: None,
             queued: None,
             is_reduction_outdated: false,
@@ -207,6 +210,7 @@ impl ProxyStream {
 
             let urgent_timer =
                 OptionFuture::from(self.urgent_deadline.map(tokio::time::sleep_until));
+            let deferral_timer = OptionFuture::from(self.deferral().map(tokio::time::sleep));
             tokio::select! {
                 () = self.zone.stop.cancelled() => {
                     return Some(Err(shutting_down()));
@@ -238,6 +242,7 @@ impl ProxyStream {
                     }
                 }
                 Some(()) = urgent_timer => self.send_urgent_updates().await,
+                Some(()) = deferral_timer => self.request_plan(),
                 query = self.agent.next_query() => return Some(Ok(query)),
                 _ = self.credential_timer.tick() => {
                     if let Err(status) = self.reauthenticate() {
@@ -291,7 +296,9 @@ impl ProxyStream {
             self.starting = false;
             self.connection.mark_listening();
         }
-        self.resume_if_warm();
+        if self.pacer.is_warming() && !self.session.is_warming() {
+            self.pacer.finish_warming();
+        }
         self.record_acks();
         Ok(())
     }
@@ -322,7 +329,8 @@ impl ProxyStream {
     /// Processes pending changes.
     async fn handle_work(&mut self, work: &Work) {
         self.unacked_since = self.unacked_since.or(work.since);
-        if work.plan || self.queued.is_some() || self.is_over_quota || !self.is_active() {
+        let is_outdated = self.queued.is_some() || self.deferred.is_some() || self.is_over_quota;
+        if work.plan || is_outdated || !self.is_active() {
             return self.request_plan();
         }
 
@@ -351,7 +359,8 @@ impl ProxyStream {
     /// Generates and sends the proxy's configuration. A proxy that is leaving or was deleted keeps its last
     /// configuration until its stream closes.
     fn generate(&mut self, limits: Limits) -> Result<(), TooExpensive> {
-        self.needs_plan = false;
+        let needed_plan = std::mem::take(&mut self.needs_plan);
+        let _reusable = self.deferred.take();
         let view = self.zone.views.borrow().clone();
         if !self.is_stored_in(&view) {
             if self.registration == Registration::Registered {
@@ -383,6 +392,15 @@ impl ProxyStream {
             });
         }
         self.is_over_quota = false;
+
+        // Clients learn of a new inbound at once, so its listener must not be deferred.
+        let own_version = view.snapshot.get(&self.proxy.key).map(|own| own.version);
+        let has_changed = std::mem::replace(&mut self.own_version, own_version) != own_version;
+        if !has_changed && !self.pacer.delay().is_zero() {
+            self.needs_plan = needed_plan;
+            self.defer(&view.world, configured);
+            return Ok(());
+        }
         self.urgent_deadline = None;
 
         self.skipped =
@@ -429,7 +447,8 @@ impl ProxyStream {
             self.needs_plan = true;
             return self.mailbox.plan();
         }
-        let is_current = self.session.is_current() && self.queued.is_none();
+        let is_current =
+            self.session.is_current() && self.queued.is_none() && self.deferred.is_none();
         if is_current && let Some(unacked_since) = self.unacked_since.take() {
             self.zone.metrics.acknowledged(unacked_since.elapsed());
         }

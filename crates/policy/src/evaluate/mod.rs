@@ -412,6 +412,7 @@ impl Selection {
 
     /// Returns the size of what each [charged](Policy::is_charged) policy says about `service`.
     pub fn charged_items(&self, service: &str, cx: Context<'_>) -> Vec<ChargedItems<'_>> {
+        let mut producers = BTreeMap::<_, regex::UntrustedPatterns>::new();
         let mut all = Vec::new();
         for policy in self.policies().filter(|policy| policy.is_charged()) {
             let applies = |item: &&Item| {
@@ -421,7 +422,16 @@ impl Selection {
             let mut items = ChargedItems { policy, bytes: 0, regex_bytes: 0, is_route };
             for item in policy.to.iter().filter(applies) {
                 items.bytes += item.conf.to_string().len() as u64;
-                items.regex_bytes += regex::compiled_bytes(&item.conf);
+                for pattern in regex::patterns(&item.conf) {
+                    items.regex_bytes += match policy.role {
+                        // A server chooses its clients' next path with a redirect.
+                        PolicyRole::Producer => producers
+                            .entry((policy.name().origin.zone(), policy.namespace()))
+                            .or_default()
+                            .charge(pattern),
+                        _ => regex::compiled_bytes(pattern),
+                    };
+                }
             }
             if policy.role == PolicyRole::Producer || items.bytes > UNCHARGED_BYTES as u64 {
                 all.push(items);

@@ -3,7 +3,7 @@
 //!
 //! Validation only parses patterns. Translating one can take seconds, because it folds the case of Unicode classes.
 
-mod ambiguity;
+mod matching;
 
 use regex_syntax::ast::parse::ParserBuilder;
 use regex_syntax::ast::{
@@ -19,6 +19,8 @@ const MAX_DEPTH: u32 = 32;
 const MAX_REPEAT: u32 = 1000;
 /// An upper estimate of RE2's program size. The bootstrap raises Envoy's limit above it.
 const MAX_PROGRAM_SIZE: u64 = 20_000;
+/// Three times the largest measured value, because compiling also takes time on Envoy's main thread.
+const INSTRUCTION_BYTES: u64 = 32;
 /// The general categories that RE2 knows.
 const CATEGORIES: &str = "C Cc Cf Co L Ll Lm Lo Lt Lu M Mc Me Mn N Nd Nl No P Pc Pd Pe Pf Pi Po Ps \
     S Sc Sk Sm So Z Zl Zp Zs";
@@ -47,24 +49,53 @@ pub(crate) fn check(pattern: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Estimates Envoy's memory for the compiled `RegularExpression` matches within a configuration, while in use.
-pub(crate) fn compiled_bytes(conf: &Value) -> u64 {
-    /// Three times the largest measured value, because compiling also takes time on Envoy's main thread.
-    const INSTRUCTION_BYTES: u64 = 32;
-
+/// Returns the patterns of the `RegularExpression` matches within a configuration.
+pub(crate) fn patterns(conf: &Value) -> Vec<&str> {
     match conf {
         Value::Object(_) if conf["type"] == "RegularExpression" => {
-            higuma_meter::checkpoint();
-            let pattern = conf["value"].as_str().unwrap_or_default();
-            let ast = ParserBuilder::new().nest_limit(MAX_DEPTH).build().parse(pattern);
-            let instructions = ast.ok().and_then(|ast| size(&ast, 1).ok());
-            let instructions = instructions.unwrap_or(MAX_PROGRAM_SIZE);
-            instructions * INSTRUCTION_BYTES + ambiguity::matching_bytes(pattern, instructions)
+            Vec::from_iter(conf["value"].as_str())
         }
-        Value::Object(fields) => fields.values().map(compiled_bytes).sum(),
-        Value::Array(items) => items.iter().map(compiled_bytes).sum(),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
+        Value::Object(fields) => fields.values().flat_map(patterns).collect(),
+        Value::Array(items) => items.iter().flat_map(patterns).collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Vec::new(),
     }
+}
+
+/// Estimates Envoy's memory for a compiled pattern.
+pub(crate) fn compiled_bytes(pattern: &str) -> u64 {
+    instructions(pattern) * INSTRUCTION_BYTES
+}
+
+/// The cost of one owner's patterns so far, if that owner can also choose their inputs.
+#[derive(Default)]
+pub(crate) struct UntrustedPatterns {
+    bytes: u64,
+}
+
+impl UntrustedPatterns {
+    /// Adds a pattern, and returns its [`compiled_bytes`] plus what matching is charged as.
+    pub(crate) fn charge(&mut self, pattern: &str) -> u64 {
+        /// Twice a namespace's default quota. Measuring that much takes about 50 ms.
+        const MAX_MEASURED_BYTES: u64 = 16 << 20;
+
+        let instructions = instructions(pattern);
+        // An invalid pattern counts as the largest, and must not be compiled.
+        let matching = if self.bytes < MAX_MEASURED_BYTES && instructions < MAX_PROGRAM_SIZE {
+            matching::matching_bytes(pattern, instructions)
+        } else {
+            matching::worst_case_bytes(instructions)
+        };
+
+        let bytes = instructions * INSTRUCTION_BYTES + matching;
+        self.bytes += bytes;
+        bytes
+    }
+}
+
+fn instructions(pattern: &str) -> u64 {
+    higuma_meter::checkpoint();
+    let ast = ParserBuilder::new().nest_limit(MAX_DEPTH).build().parse(pattern);
+    ast.ok().and_then(|ast| size(&ast, 1).ok()).unwrap_or(MAX_PROGRAM_SIZE)
 }
 
 /// Estimates the program size. `repeats` is the product of the enclosing counted repetitions.

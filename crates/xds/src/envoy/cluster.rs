@@ -69,17 +69,24 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
     set_discovery(&mut cluster, plan);
 
     let has_health_check = plan.health_check.is_some();
-    let urgency = match &plan.discovery {
-        Discovery::Static(_) | Discovery::OriginalDestination if !has_health_check => {
+    let unchecked = (has_health_check && plan.is_at_egress())
+        .then(|| encode(&ClusterPlan { health_check: None, ..plan.clone() }).1);
+    let refs =
+        References { has_health_check, unchecked, urgency: urgency(plan), ..References::default() };
+    (plan.name.clone(), Encoded::new(cluster, refs))
+}
+
+fn urgency(plan: &ClusterPlan) -> Urgency {
+    match &plan.discovery {
+        Discovery::Servers(servers) if servers.is_empty() => Urgency::WhenChanged,
+        _ if plan.health_check.is_some() => Urgency::Never,
+        Discovery::Servers(_) if plan.is_at_egress() => Urgency::Always,
+        Discovery::Servers(_) => Urgency::WhenChanged,
+        Discovery::Eds if !plan.is_at_egress() => Urgency::Never,
+        Discovery::Eds | Discovery::Static(_) | Discovery::OriginalDestination => {
             Urgency::WhenAdded
         }
-        Discovery::Servers(servers) if servers.is_empty() || !has_health_check => {
-            Urgency::WhenChanged
-        }
-        _ => Urgency::Never,
-    };
-    let refs = References { has_health_check, urgency, ..References::default() };
-    (plan.name.clone(), Encoded::new(cluster, refs))
+    }
 }
 
 fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {

@@ -236,19 +236,6 @@ pub(crate) fn plan_permissions(
     Some(sidecar.finish(!applications.is_empty()))
 }
 
-/// Plans only a sidecar's listeners for the pods of headless Services, to fit into the configuration with this
-/// `state`. Returns `None` if there is no such configuration.
-pub(crate) fn plan_headless(world: &World, proxy: &Proxy, state: &PlanState) -> Option<ProxyPlan> {
-    let (mesh, dataplane) = find(world, proxy).ok()?;
-    let target = mesh.proxy(world.zone(), &proxy.key, dataplane);
-    let policies = mesh.policies.outbound_selector(&target);
-
-    let mut sidecar = Sidecar::new(world, proxy, (mesh, dataplane), (&target, policies));
-    sidecar.whole = state.whole.clone()?;
-    sidecar.add_all_headless();
-    Some(ProxyPlan { whole: Some(sidecar.whole), ..sidecar.plan })
-}
-
 /// Context for planning a sidecar's inbounds and outbounds.
 struct Sidecar<'a> {
     proxy: &'a Proxy,

@@ -5,10 +5,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use higuma_model::spec::{Redirect, TransparentProxying};
 use higuma_model::{Account, Owner, QuotaScope};
-use higuma_policy::plan::{ClusterSettings, ConnectionSettings, Limit, Passthrough};
+use higuma_policy::plan::{ConnectionSettings, Limit, Passthrough};
 use higuma_policy::{ANY_SERVICE, Destination, NAMESPACE_LABEL, Tags};
 
 use super::outbound::VIP_PORT;
@@ -17,6 +18,7 @@ use super::{
     Refusal, Sidecar, Unmatched, UpstreamTls,
 };
 use crate::cache::Shared;
+use crate::names;
 use crate::proxy::Problem;
 use crate::world::{Service, VipClaim};
 
@@ -139,17 +141,6 @@ impl Sidecar<'_> {
         }
     }
 
-    /// Adds only the pods of the headless Services that the proxy can reach.
-    pub(super) fn add_all_headless(&mut self) {
-        for name in self.mesh.reachable(&self.proxy.key) {
-            higuma_meter::checkpoint();
-            let is_headless = self.world.cluster_addresses(name).any(|address| address.is_none());
-            if is_headless && let Some(service) = self.mesh.service(name) {
-                self.add_headless(service);
-            }
-        }
-    }
-
     fn add_hostname(&mut self, hostname: &HostnamePlan) {
         self.plan.hostnames.push(self.world.cache().hostnames.intern(hostname));
     }
@@ -181,6 +172,17 @@ impl Sidecar<'_> {
         self.add_direct_access(service);
     }
 
+    /// Returns the connect timeout for `service`. Only an outbound evaluates producer policies, within their quotas.
+    fn connect_timeout(&self, service: &str) -> Duration {
+        let name = names::cluster(service, &Tags::new());
+        if let Some(planned) = self.plan.clusters.iter().rfind(|cluster| *cluster.name == name) {
+            return planned.connect_timeout;
+        }
+
+        let selection = self.policies.outbound_except(service, self.mesh, |_| true);
+        selection.cluster(service, self.context()).connect
+    }
+
     /// Adds a listener for each instance of a service in this zone, which connects only to it.
     fn add_direct_access(&mut self, service: &Service) {
         let name = Arc::<str>::from(format!("direct_access:{}", service.name));
@@ -194,11 +196,9 @@ impl Sidecar<'_> {
             sni: None,
             params,
         });
-        let selection = self.policies.outbound(&service.name, self.mesh);
-        let ClusterSettings { connect, .. } = selection.cluster(&service.name, self.context());
         let cluster = ClusterPlan {
             tls,
-            connect_timeout: connect,
+            connect_timeout: self.connect_timeout(&service.name),
             ..ClusterPlan::original_destination(&name)
         };
         let kind = FilterKind::TcpProxy {

@@ -13,6 +13,7 @@ mod client_state;
 mod continuity;
 mod in_flight;
 mod order;
+mod partial;
 mod subscription;
 mod table;
 #[cfg(test)]
@@ -38,9 +39,6 @@ use subscription::MAX_NAMES_BYTES;
 /// Maximum size of the resources in one response, well below the common 4 MiB gRPC limit. A larger
 /// resource is sent alone.
 pub const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
-
-/// The resources that one owner can add between two configurations. Listeners take about 1 MB of Envoy's memory.
-const MAX_ADDITIONS: usize = 128;
 
 /// An invalid discovery request. The caller should close the stream.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -80,8 +78,8 @@ pub struct Session {
     last_nonce: u64,
     drained_outbounds: usize,
     started_health_checks: bool,
-    /// The number of resources that each owner has added to the configuration.
-    additions: BTreeMap<String, usize>,
+    /// What each owner has changed since the last whole configuration.
+    partial_changes: BTreeMap<Arc<str>, usize>,
 }
 
 impl Session {
@@ -130,7 +128,7 @@ impl Session {
         for kind in ResourceType::ALL {
             self.subscription_mut(kind).replace(std::mem::take(config.resources_mut(kind)));
         }
-        self.additions.clear();
+        self.partial_changes.clear();
         self.target = Some(versions);
         self.next_responses()
     }
@@ -152,24 +150,6 @@ impl Session {
             self.subscription_mut(kind).set(name, encoded);
         }
         self.target = Some(target.max(versions));
-        self.next_responses()
-    }
-
-    /// Adds the resources that the configuration lacks, up to a limit for each owner, until the next one is set.
-    pub fn on_additions(
-        &mut self,
-        by_owner: BTreeMap<String, Vec<ResourceUpdate>>,
-    ) -> Vec<DeltaDiscoveryResponse> {
-        for (owner, resources) in by_owner {
-            let added = self.additions.entry(owner).or_default();
-            for (kind, (name, encoded)) in resources {
-                let subscription = &mut self.subscriptions[kind as usize];
-                if *added < MAX_ADDITIONS && !subscription.table().is_desired(&name) {
-                    subscription.set(name, encoded);
-                    *added += 1;
-                }
-            }
-        }
         self.next_responses()
     }
 
@@ -300,15 +280,23 @@ impl Session {
         responses
     }
 
-    /// Returns the [`order::overtaking_clusters`]. The acknowledgment of this response is ignored.
+    /// Returns the urgent clusters while the client waits for health checks, and the removals that keep those from
+    /// accumulating. The acknowledgment of this response is ignored.
     fn overtaking_response(&mut self) -> Option<DeltaDiscoveryResponse> {
-        let mut clusters = order::overtaking_clusters(self);
-        let subscription = self.subscription_mut(ResourceType::Cluster);
-        clusters.retain(|(name, cluster)| subscription.mark_sent_early(name, cluster));
-        if clusters.is_empty() {
+        if !order::awaits_health_checks(self) {
             return None;
         }
-        Some(self.response(ResourceType::Cluster, &clusters, &[]))
+
+        let mut urgent = order::urgent_clusters(self);
+        let mut removed =
+            self.target.map(|_| order::stale(self, ResourceType::Cluster)).unwrap_or_default();
+        let clusters = self.subscription_mut(ResourceType::Cluster);
+        urgent.retain(|(name, cluster)| clusters.mark_sent_early(name, cluster));
+        removed.retain(|name| clusters.mark_removed_early(name));
+        if urgent.is_empty() && removed.is_empty() {
+            return None;
+        }
+        Some(self.response(ResourceType::Cluster, &urgent, &removed))
     }
 
     fn next_response(&mut self, kind: ResourceType) -> Option<DeltaDiscoveryResponse> {

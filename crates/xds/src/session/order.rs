@@ -104,18 +104,20 @@ pub(super) fn is_warming(session: &Session) -> bool {
     has_certificates && !(are_listeners_warm(session) && is_settled(session, ResourceType::Cluster))
 }
 
-/// Returns the urgent clusters that would wait for a health check of another service. Envoy applies further
-/// clusters meanwhile, but acknowledges none.
-pub(super) fn overtaking_clusters(session: &Session) -> Vec<NamedResource> {
-    let clusters = session.subscription(ResourceType::Cluster);
+/// Returns whether a listening client waits for health checks. It applies further clusters, but acknowledges none.
+pub(super) fn awaits_health_checks(session: &Session) -> bool {
     let is_listening =
         session.subscription(ResourceType::Listener).table().acked().next().is_some();
-    if !is_listening || !clusters.in_flight().any(|(_, cluster)| cluster.refs().has_health_check) {
-        return Vec::new();
-    }
+    let mut clusters = session.subscription(ResourceType::Cluster).in_flight();
+    is_listening && clusters.any(|(_, cluster)| cluster.refs().has_health_check)
+}
 
+/// Returns the clusters that must not wait for the health checks of others.
+pub(super) fn urgent_clusters(session: &Session) -> Vec<NamedResource> {
+    let clusters = session.subscription(ResourceType::Cluster);
     let is_urgent = |(name, cluster): &NamedResource| match cluster.refs().urgency {
         Urgency::Never => false,
+        Urgency::Always => true,
         Urgency::WhenAdded => !clusters.has(name),
         Urgency::WhenChanged => clusters.has(name),
     };
@@ -198,7 +200,7 @@ fn readiness(session: &Session, encoded: &Encoded) -> Readiness {
 
 /// Returns the obsolete resources that are safe to remove. Envoy drops unused endpoints, routes and
 /// secrets automatically, routes only after their connections drain.
-fn stale(session: &Session, kind: ResourceType) -> Vec<Arc<str>> {
+pub(super) fn stale(session: &Session, kind: ResourceType) -> Vec<Arc<str>> {
     if !matches!(kind, ResourceType::Listener | ResourceType::Cluster | ResourceType::Hostname) {
         return Vec::new();
     }

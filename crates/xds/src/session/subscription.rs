@@ -345,7 +345,8 @@ impl Subscription {
         self.wildcard && !self.responded
     }
 
-    pub(super) fn mark_sent(&mut self, in_flight: InFlight) {
+    pub(super) fn mark_sent(&mut self, mut in_flight: InFlight) {
+        in_flight.upserts.sort_by(|(first, _), (second, _)| first.cmp(second));
         for (name, _) in &in_flight.upserts {
             self.resend.remove(name);
             self.reported_missing.remove(name);
@@ -366,6 +367,17 @@ impl Subscription {
 
         self.table.set_acked(name, Some(ClientState::Version(version.into())));
         self.resend.insert(name.clone());
+        true
+    }
+
+    /// The same for a removal. Returns false if the resource is part of the response in flight.
+    pub(super) fn mark_removed_early(&mut self, name: &Arc<str>) -> bool {
+        if self.is_in_flight(name) {
+            return false;
+        }
+
+        self.table.set_acked(name, None);
+        self.resend.remove(name);
         true
     }
 

@@ -16,7 +16,7 @@ use envoy_types::pb::google::rpc::Status;
 use envoy_types::util::pack_any;
 
 use super::*;
-use crate::config::{References, Resources};
+use crate::config::{References, Resources, Urgency};
 use ResourceType::{
     Cluster as Cds, Endpoints as Eds, Listener as Lds, Route as Rds, Secret as Sds,
 };
@@ -532,19 +532,66 @@ fn resumed_client_gets_updates_before_a_whole_configuration() {
 }
 
 #[test]
-fn additions_are_limited_for_each_owner() {
-    let listeners = |owner: &str, count: usize| {
-        let names = Vec::from_iter((0..count).map(|number| format!("{owner}-{number}")));
-        let resources = config("", &names.join(" "), "").listeners.into_iter();
-        (owner.to_owned(), Vec::from_iter(resources.map(|listener| (Lds, listener))))
+fn partial_changes_are_limited_for_each_owner() {
+    let owners = || BTreeMap::from(["evil", "shop"].map(|name| (name.into(), vec![name.into()])));
+    let revision = |evil: usize, shop: usize| {
+        config(
+            &format!("e{evil} s{shop}"),
+            &format!("evil>e{evil} shop>/route"),
+            &format!("route>s{shop}"),
+        )
     };
-    let desired = |session: &Session| session.subscription(Lds).table().desired().count();
+    let allowed = partial::MAX_CHANGES_PER_OWNER / partial::MIN_CHANGES;
 
     let mut session = Session::new();
     for _ in 0..2 {
-        session.on_config(config("", "shop-0", ""), at_version(1));
-        session.on_additions([listeners("evil", 1000)].into());
-        session.on_additions([listeners("evil", 2000), listeners("shop", 3)].into());
-        assert_eq!(desired(&session), MAX_ADDITIONS + 3);
+        session.on_config(revision(0, 0), at_version(1));
+        for evil in 1..100 {
+            session.on_partial_config(&revision(evil, 0), owners());
+        }
+        session.on_partial_config(&revision(100, 1), owners());
+
+        let endpoints = session.subscription(Eds).table();
+        assert!(endpoints.is_desired("s1"));
+        assert!(endpoints.is_desired(&format!("e{allowed}")));
+        assert!(!endpoints.is_desired(&format!("e{}", allowed + 1)));
     }
+}
+
+#[test]
+fn adds_and_removes_clusters_during_a_health_check() {
+    let with_checked = |names: &[&str]| {
+        let mut config = config("", "listener", "");
+        for &name in names {
+            let cluster = Cluster { name: name.into(), ..Default::default() };
+            let urgent = References { urgency: Urgency::Always, ..References::default() };
+            let unchecked = Some(Encoded::new(cluster.clone(), urgent));
+            let checked = Cluster { health_checks: vec![Default::default()], ..cluster };
+            let refs = References { has_health_check: true, unchecked, ..References::default() };
+            config.clusters.insert(name.into(), Encoded::new(checked, refs));
+        }
+        config
+    };
+
+    let mut session = Session::new();
+    session.on_config(with_checked(&["slow"]), at_version(1));
+    session.on_request(&subscribe(Cds, &[])).unwrap();
+    let response_nonce = session.on_request(&subscribe(Lds, &[])).unwrap().remove(0).nonce;
+    session.on_request(&DeltaDiscoveryRequest { response_nonce, ..subscribe(Lds, &[]) }).unwrap();
+
+    let added = session.on_config_without_checks(with_checked(&["slow", "new"]));
+    assert_eq!(Vec::from_iter(added[0].resources.iter().map(|cluster| &cluster.name)), ["new"]);
+    let removed = session.on_config_without_checks(with_checked(&["slow"]));
+    assert_eq!(removed[0].removed_resources, ["new"]);
+
+    let mut with_inbound = with_checked(&["slow"]);
+    let refs = References { urgency: Urgency::WhenAdded, ..References::default() };
+    with_inbound.clusters.insert("application".into(), Encoded::new(Cluster::default(), refs));
+    with_inbound.listeners.extend(config("", "inbound>application", "").listeners);
+    let responses = session.on_config(with_inbound, at_version(2));
+    assert_eq!(
+        Vec::from_iter(responses.iter().map(|response| &response.resources[0].name)),
+        ["application", "inbound"]
+    );
+    assert_eq!(session.acked_version(), None);
 }

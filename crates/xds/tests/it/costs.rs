@@ -174,22 +174,32 @@ fn namespace_pays_for_the_pods_of_its_headless_services() {
 }
 
 #[test]
-fn restarted_pod_is_reachable_without_a_plan() {
+fn headless_service_does_not_evaluate_skipped_policies() {
+    let service = json!({"type": "ClusterService", "name": "api.evil", "ports": [{"port": 80, "service": SERVICE}]});
+    let connect_timeout = |policies: usize| {
+        let to = json!({"targetRef": {"kind": "MeshService", "name": SERVICE}, "default": {"connectionTimeout": "7s"}});
+        let timeout = |number| {
+            in_namespace("evil", policy("MeshTimeout", &format!("t{number}"), json!({"to": [to]})))
+        };
+        let config = configure((0..policies).map(timeout).chain([service.clone()])).config;
+        let cluster =
+            config.resources(ResourceType::Cluster)[&*format!("direct_access:{SERVICE}")].any();
+        Cluster::decode(&*cluster.value).unwrap().connect_timeout.unwrap().seconds
+    };
+
+    assert_eq!(connect_timeout(1), 7);
+    assert_eq!(connect_timeout(400), connect_timeout(0));
+}
+
+#[test]
+fn restarted_pod_is_reachable_before_the_next_configuration() {
     let service = json!({"type": "ClusterService", "name": "api.evil", "ports": [{"port": 80, "service": SERVICE}]});
     let without_pods = cases::snapshot(&cases::resources(&format!("{MESH}---\n{service}")));
     let before = World::new(cases::ZONE, Loopback::Denied, &without_pods);
     let state = higuma_xds::configure(&before, &web(), cases::identity()).dependencies.state;
 
     let after = world([service]);
-    let planned = higuma_xds::configure(&after, &web(), cases::identity()).config;
-    let mut updates = after.all_endpoints(&web(), &state);
-    updates.extend(after.headless_pods(&web(), &state).remove("evil").unwrap());
-
-    let kinds = Vec::from_iter(updates.iter().map(|(kind, _)| *kind));
-    assert_eq!(kinds, [ResourceType::Endpoints, ResourceType::Cluster, ResourceType::Listener]);
-    for (kind, (name, encoded)) in updates {
-        assert_eq!(planned.resources(kind)[&name], encoded);
-    }
+    assert_eq!(after.all_endpoints(&web(), &state).len(), 1);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 const WINDOW: Duration = Duration::from_secs(15);
 /// These take about 7 MB while they drain.
 const EXTRA_LISTENERS: usize = 128;
-/// How long a plan waits for the previous one to warm. A producer's health check takes at most a third of this.
+/// How long a configuration waits for the previous one to warm. A producer's health check takes at most a third of this.
 const WARMING_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Pacer {
@@ -48,13 +48,7 @@ impl Pacer {
         self.warming_deadline = None;
     }
 
-    /// Lets the next plan start at once.
-    pub(super) fn skip_delay(&mut self) {
-        self.finish_warming();
-        self.empty_at -= self.drain_delay();
-    }
-
-    /// Returns how long the next plan must wait.
+    /// Returns how long the next configuration must wait.
     pub(super) fn delay(&self) -> Duration {
         let warming = self
             .warming_deadline

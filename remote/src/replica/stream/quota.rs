@@ -67,53 +67,39 @@ impl ProxyStream {
     pub(super) fn request_plan(&mut self) {
         self.urgent_deadline.get_or_insert_with(|| Instant::now() + MAX_URGENT_DELAY);
 
-        // Clients learn of a new inbound at once, so its listener must not be paced.
-        let own_version =
-            self.zone.views.borrow().snapshot.get(&self.proxy.key).map(|own| own.version);
-        if own_version != self.own_version && !self.pacer.delay().is_zero() {
-            self.pacer.skip_delay();
-            self.queued = None;
-        }
-        self.own_version = own_version;
-
         match &self.queued {
             None => self.enqueue(Job::Plan, None),
             Some(queued) => self.is_reduction_outdated |= queued.reduction.is_some(),
         }
     }
 
-    /// Delays the next plan for what the latest responses make Envoy do.
+    /// Delays the next configuration for what the latest responses make Envoy do.
     pub(super) fn pace_after_response(&mut self) {
         self.pacer.record(self.session.take_drained_outbounds(), self.plan.outbound_count());
-
-        // A running egress gets denials only through plans.
-        let can_wait = self.proxy.kind == ProxyKind::Sidecar || self.starting;
-        if self.session.take_started_health_checks() && can_wait && self.session.is_warming() {
+        if self.session.take_started_health_checks() && self.session.is_warming() {
             self.pacer.start_warming();
         }
     }
 
-    /// Starts the plan that has waited for the previous one to warm.
-    pub(super) fn resume_if_warm(&mut self) {
-        if !self.pacer.is_warming() || self.session.is_warming() {
-            return;
+    /// Sends the parts of a configuration that need not wait for the pacer.
+    pub(super) fn defer(&mut self, world: &World, configured: ProxyConfig) {
+        if self.proxy.kind == ProxyKind::Sidecar {
+            let listeners = world.listeners_by_owner(&self.proxy, &self.plan, &configured);
+            self.out.extend(self.session.on_partial_config(&configured.config, listeners));
+        } else {
+            self.out.extend(self.session.on_config_without_checks(configured.config));
         }
+        self.deferred = Some(Box::new(configured.dependencies.state));
+    }
 
-        self.pacer.finish_warming();
-        if let Some(QueuedPlan { job, reduction, .. }) = self.queued.take() {
-            self.enqueue(job, reduction);
-        }
+    /// Returns how long to wait before planning again, if the latest configuration was deferred.
+    pub(super) fn deferral(&self) -> Option<Duration> {
+        let is_waiting = self.deferred.is_some() && self.queued.is_none();
+        is_waiting.then(|| self.pacer.delay())
     }
 
     fn enqueue(&mut self, job: Job, reduction: Option<Reduction>) {
-        let delay = self.pacer.delay();
-        let turn = self.zone.limits.planners.turn(job, self.plan_owner());
-        let turn = Box::pin(async move {
-            if !delay.is_zero() {
-                tokio::time::sleep(delay).await;
-            }
-            turn.await
-        });
+        let turn = Box::pin(self.zone.limits.planners.turn(job, self.plan_owner()));
         self.queued = Some(QueuedPlan { turn, job, reduction });
     }
 
@@ -174,10 +160,6 @@ impl ProxyStream {
                 {
                     self.out.extend(self.session.on_update(updates, Versions::default()));
                 }
-            }
-            if let Ok(pods) = turn.limits.run(|| view.world.headless_pods(&self.proxy, &self.plan))
-            {
-                self.out.extend(self.session.on_additions(pods));
             }
         });
     }

@@ -372,32 +372,37 @@ async fn slow_health_check_does_not_freeze_the_egress() -> Result<()> {
     lab.finish()
 }
 
-/// Returns a health check of `api` that gets no response.
-fn unanswered_check(timeout: &str, interval_seconds: u32) -> String {
+/// Returns a health check that gets no response.
+fn unanswered_check(service: &str, timeout: &str, interval_seconds: u32) -> String {
     let conf = json!({
         "timeout": timeout,
         "interval": format!("{interval_seconds}s"),
         "http": {"disabled": true},
         "tcp": {"receive": ["eHl6"]},
     });
-    let to = json!({"targetRef": {"kind": "MeshService", "name": "api"}, "default": conf});
-    json!({"type": "MeshHealthCheck", "name": "api", "spec": {"to": [to]}}).to_string()
+    let to = json!({"targetRef": {"kind": "MeshService", "name": service}, "default": conf});
+    json!({"type": "MeshHealthCheck", "name": service, "spec": {"to": [to]}}).to_string()
 }
 
 #[tokio::test]
-async fn proxy_starts_and_confirms_while_a_health_check_keeps_changing() -> Result<()> {
-    let lab = Lab::loopback(one_zone()).await?;
+async fn proxies_start_and_confirm_while_a_health_check_keeps_changing() -> Result<()> {
+    let lab = Lab::loopback(one_zone().egress("east")).await?;
+    let silent = lab.local("api", port::APP + 1)?;
+    let _listener = silent.listen()?;
+    lab.apply(&partner(&silent.address.to_string(), "tcp")).await?;
+
     let change_constantly = async {
         let mut ticks = ticker(Duration::from_millis(300));
         for interval in 100..u32::MAX {
             ticks.tick().await;
-            apply(&lab, &unanswered_check("2s", interval), "--yes").ok().await?;
+            apply(&lab, &unanswered_check("partner", "2s", interval), "--yes").ok().await?;
         }
         anyhow::Ok(())
     };
     let operate = async {
         lab.restart("web-dp").await?;
-        apply(&lab, DENY_ALL, WAIT).ok().await.map(drop)
+        lab.restart("egress-east").await?;
+        apply(&lab, &allow("another", "web"), WAIT).ok().await.map(drop)
     };
 
     tokio::select! {
@@ -408,7 +413,7 @@ async fn proxy_starts_and_confirms_while_a_health_check_keeps_changing() -> Resu
 }
 
 #[tokio::test]
-async fn denial_and_new_inbound_overtake_a_health_check() -> Result<()> {
+async fn denial_and_route_overtake_a_health_check() -> Result<()> {
     let lab = Lab::loopback(one_zone()).await?;
     lab.apply(&partner(&lab.local("api", port::APP)?.address.to_string(), "http")).await?;
     wait_status(&lab, "partner", 200).await?;
@@ -419,21 +424,19 @@ async fn denial_and_new_inbound_overtake_a_health_check() -> Result<()> {
         Ok(())
     };
     lab.pause("api-dp")?;
-    apply(&lab, &unanswered_check("1h", 100), "--yes").ok().await?;
+    apply(&lab, &unanswered_check("api", "1h", 100), "--yes").ok().await?;
     eventually("a cluster warms", || shows("/stats", "warming_clusters: 1")).await?;
 
     apply(&lab, &allow("allow-all", "nobody"), "--yes").ok().await?;
     wait_status(&lab, "partner", 503).await?;
 
-    let mut web = lab.rest("remote-east")?.get("/meshes/default/dataplanes/web").await?.json()?;
-    web["networking"]["inbound"][0]["servicePort"] = 4321.into();
-    apply(&lab, &web.to_string(), "--yes").ok().await?;
-    eventually("the inbound changes", || {
-        shows("/config_dump?resource=dynamic_route_configs", ":4321|")
-    })
-    .await?;
+    // The configuration as a whole now waits, but not the changes of another service.
+    let timeout = "{type: MeshTimeout, name: partner,
+        spec: {to: [{targetRef: {kind: MeshService, name: partner}, default: {http: {requestTimeout: 77s}}}]}}";
+    apply(&lab, timeout, "--yes").ok().await?;
+    eventually("the route changes", || shows("/config_dump?resource=dynamic_route_configs", "77s"))
+        .await?;
 
-    shows("/clusters", ":4321|").await?;
     shows("/stats", "warming_clusters: 1").await?;
     lab.resume("api-dp")?;
     lab.finish()

@@ -15,6 +15,9 @@ use crate::system::{Place, System};
 /// The most copies of a document in one step. That exceeds every quota that large documents count toward.
 const MAX_COPIES: usize = 28;
 
+/// Sizes around the limits of a resource, a KDS batch and a log entry.
+const LABEL_BYTES: [usize; 3] = [900_000, 1_700_000, 1_900_000];
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Attacker {
     /// The namespace `evil` of zone east.
@@ -125,8 +128,10 @@ fn forged_labels(generator: &mut Generator) -> Labels {
         return Labels::new();
     }
     let count = generator.pick(&[1, 1, 100, 150_000]);
-    let total_bytes = generator.pick(&[900_000, 1_700_000, 1_900_000]);
+    large_labels(count, generator.pick(&LABEL_BYTES))
+}
 
+fn large_labels(count: usize, total_bytes: usize) -> Labels {
     let value = "x".repeat(if count > 100 { 0 } else { total_bytes / count });
     (0..count).map(|number| (format!("{number:x}"), value.clone())).collect()
 }
@@ -166,6 +171,18 @@ pub(crate) fn run(attacker: Attacker, seed: u64) -> Duration {
         // Otherwise the first full quota would reject most of the later steps.
         if accepted < copies || generator.chance(15) {
             system.remove_hostile_resources();
+        }
+    }
+
+    // Few random steps combine a large label with a document that is otherwise acceptable.
+    if attacker == Attacker::Zone {
+        for bytes in LABEL_BYTES {
+            system.remove_hostile_resources();
+            for kind in Kind::ALL.into_iter().filter(|kind| attacker.can_write(*kind)) {
+                let Some(document) = documents::generate(kind, &mut generator) else { continue };
+                system.forge(documents::numbered_copy(&document, 0, 0), &large_labels(1, bytes));
+            }
+            slowest = slowest.max(bystanders.check(&mut system, attacker));
         }
     }
 
