@@ -96,27 +96,14 @@ pub(crate) struct References {
     pub(crate) is_placeholder: bool,
     /// Whether this is a cluster that Envoy acknowledges only after its first health checks.
     pub(crate) has_health_check: bool,
-    /// For such a cluster at an egress, the same without its health check.
-    pub(crate) unchecked: Option<Arc<Encoded>>,
-    pub(crate) urgency: Urgency,
+    /// For a cluster of an egress, its mesh.
+    pub(crate) mesh: Option<Arc<str>>,
     /// See [`ListenerPlan::has_producer_timeouts`](crate::plan::ListenerPlan).
     pub(crate) has_producer_timeouts: bool,
     /// For an HTTP listener, the size of the access logs in its plan.
     pub(crate) log_bytes: usize,
     /// For a placeholder, the route or filter that the retained listener may subscribe to.
     pub(crate) standby: Vec<(ResourceType, NamedResource)>,
-}
-
-/// When a cluster must not wait for the health checks of others.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Urgency {
-    #[default]
-    Never,
-    /// Clients use it without waiting for this proxy.
-    WhenAdded,
-    /// It lists the external servers that are permitted.
-    WhenChanged,
-    Always,
 }
 
 /// A resource with its name.

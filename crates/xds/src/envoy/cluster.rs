@@ -20,7 +20,7 @@ use super::message::{
     address, ads, boolean, duration, host_metadata, limit, pack, text_value, uint32, unless_default,
 };
 use super::{health, protocol, tls};
-use crate::config::{Encoded, NamedResource, References, Urgency};
+use crate::config::{Encoded, NamedResource, References};
 use crate::plan::{ClusterPlan, Discovery, HttpPool, Server};
 use crate::world::{Endpoint, Endpoints};
 
@@ -68,25 +68,12 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
     set_balancer(&mut cluster, plan.balancer);
     set_discovery(&mut cluster, plan);
 
-    let has_health_check = plan.health_check.is_some();
-    let unchecked = (has_health_check && plan.is_at_egress())
-        .then(|| encode(&ClusterPlan { health_check: None, ..plan.clone() }).1);
-    let refs =
-        References { has_health_check, unchecked, urgency: urgency(plan), ..References::default() };
+    let refs = References {
+        has_health_check: plan.health_check.is_some(),
+        mesh: plan.mesh.clone(),
+        ..References::default()
+    };
     (plan.name.clone(), Encoded::new(cluster, refs))
-}
-
-fn urgency(plan: &ClusterPlan) -> Urgency {
-    match &plan.discovery {
-        Discovery::Servers(servers) if servers.is_empty() => Urgency::WhenChanged,
-        _ if plan.health_check.is_some() => Urgency::Never,
-        Discovery::Servers(_) if plan.is_at_egress() => Urgency::Always,
-        Discovery::Servers(_) => Urgency::WhenChanged,
-        Discovery::Eds if !plan.is_at_egress() => Urgency::Never,
-        Discovery::Eds | Discovery::Static(_) | Discovery::OriginalDestination => {
-            Urgency::WhenAdded
-        }
-    }
 }
 
 fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {

@@ -105,10 +105,6 @@ impl ClusterPlan {
         self.discovery == Discovery::Eds
     }
 
-    pub(crate) fn is_at_egress(&self) -> bool {
-        self.mesh.is_some()
-    }
-
     pub(super) fn new(name: &Arc<str>, discovery: Discovery, settings: &ClusterSettings) -> Self {
         Self {
             name: name.clone(),

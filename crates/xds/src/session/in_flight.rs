@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::config::NamedResource;
+use crate::config::{Encoded, NamedResource};
 
 /// A response that awaits an ACK or NACK. Both lists are sorted by name.
 #[derive(Debug)]
@@ -13,8 +13,9 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
-    pub(super) fn contains(&self, name: &str) -> bool {
-        self.upserts.binary_search_by(|(sent, _)| (**sent).cmp(name)).is_ok()
+    pub(super) fn get(&self, name: &str) -> Option<&Arc<Encoded>> {
+        let index = self.upserts.binary_search_by(|(sent, _)| (**sent).cmp(name)).ok()?;
+        Some(&self.upserts[index].1)
     }
 
     pub(super) fn removes(&self, name: &str) -> bool {

@@ -5,7 +5,7 @@
 //!   their endpoints. A cluster is removed only once unreferenced. Updates thus drop no requests.
 //! - **NACKs.** A rejected response is bisected to find the invalid resource, which is not resent
 //!   until it changes. The previous version and its clusters stay in effect.
-//! - At most one response per type is in flight, except that urgent clusters do not wait for health checks.
+//! - At most one response per type is in flight, except while Envoy withholds an ACK until health checks end.
 //!
 //! The caller handles transport, authentication and timers.
 
@@ -271,7 +271,7 @@ impl Session {
         for kind in ResourceType::ALL {
             responses.extend(self.next_response(kind));
             if kind == ResourceType::Cluster {
-                responses.extend(self.overtaking_response());
+                responses.extend(std::iter::from_fn(|| self.overtaking_response()));
             }
         }
         if self.is_synced() {
@@ -280,23 +280,38 @@ impl Session {
         responses
     }
 
-    /// Returns the urgent clusters while the client waits for health checks, and the removals that keep those from
-    /// accumulating. The acknowledgment of this response is ignored.
+    fn is_listening(&self) -> bool {
+        self.subscription(ResourceType::Listener).table().acked().next().is_some()
+    }
+
+    /// Returns the clusters whose first health check the client may be waiting for.
+    fn warming_clusters(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<Encoded>)> {
+        self.subscription(ResourceType::Cluster)
+            .in_flight()
+            .filter(|(_, cluster)| cluster.refs().has_health_check)
+    }
+
+    /// Returns further changes of clusters while the client waits for health checks. It applies them at once, but
+    /// acknowledges them only afterwards, which is ignored.
     fn overtaking_response(&mut self) -> Option<DeltaDiscoveryResponse> {
-        if !order::awaits_health_checks(self) {
+        if self.warming_clusters().next().is_none() || !self.is_listening() {
             return None;
         }
 
-        let mut urgent = order::urgent_clusters(self);
+        let upserts = order::overtaking_clusters(self);
         let mut removed =
             self.target.map(|_| order::stale(self, ResourceType::Cluster)).unwrap_or_default();
+        self.resend_dependents(ResourceType::Cluster, &upserts);
+
         let clusters = self.subscription_mut(ResourceType::Cluster);
-        urgent.retain(|(name, cluster)| clusters.mark_sent_early(name, cluster));
+        for (name, cluster) in &upserts {
+            clusters.mark_sent_early(name, cluster);
+        }
         removed.retain(|name| clusters.mark_removed_early(name));
-        if urgent.is_empty() && removed.is_empty() {
+        if upserts.is_empty() && removed.is_empty() {
             return None;
         }
-        Some(self.response(ResourceType::Cluster, &urgent, &removed))
+        Some(self.response(ResourceType::Cluster, &upserts, &removed))
     }
 
     fn next_response(&mut self, kind: ResourceType) -> Option<DeltaDiscoveryResponse> {
@@ -315,8 +330,6 @@ impl Session {
             });
             self.drained_outbounds += drained.count();
         }
-        self.started_health_checks |=
-            upserts.iter().any(|(_, resource)| resource.refs().has_health_check);
 
         let response = self.response(kind, &upserts, &removed);
         let nonce = response.nonce.clone();
@@ -331,6 +344,8 @@ impl Session {
         upserts: &[NamedResource],
         removed: &[Arc<str>],
     ) -> DeltaDiscoveryResponse {
+        self.started_health_checks |=
+            upserts.iter().any(|(_, resource)| resource.refs().has_health_check);
         self.last_nonce += 1;
         let versions = self.target.unwrap_or_default();
         DeltaDiscoveryResponse {

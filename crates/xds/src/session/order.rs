@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{MAX_RESPONSE_BYTES, Session};
-use crate::config::{Encoded, NamedResource, ResourceType, Urgency};
+use crate::config::{Encoded, NamedResource, ResourceType};
 use crate::envoy::chains;
 use crate::names;
 
@@ -104,24 +104,21 @@ pub(super) fn is_warming(session: &Session) -> bool {
     has_certificates && !(are_listeners_warm(session) && is_settled(session, ResourceType::Cluster))
 }
 
-/// Returns whether a listening client waits for health checks. It applies further clusters, but acknowledges none.
-pub(super) fn awaits_health_checks(session: &Session) -> bool {
-    let is_listening =
-        session.subscription(ResourceType::Listener).table().acked().next().is_some();
-    let mut clusters = session.subscription(ResourceType::Cluster).in_flight();
-    is_listening && clusters.any(|(_, cluster)| cluster.refs().has_health_check)
-}
-
-/// Returns the clusters that must not wait for the health checks of others.
-pub(super) fn urgent_clusters(session: &Session) -> Vec<NamedResource> {
+/// Returns the next clusters to send while the client waits for health checks.
+pub(super) fn overtaking_clusters(session: &Session) -> Vec<NamedResource> {
     let clusters = session.subscription(ResourceType::Cluster);
-    let is_urgent = |(name, cluster): &NamedResource| match cluster.refs().urgency {
-        Urgency::Never => false,
-        Urgency::Always => true,
-        Urgency::WhenAdded => !clusters.has(name),
-        Urgency::WhenChanged => clusters.has(name),
+    let can_overtake = |(name, cluster): &NamedResource| {
+        if clusters.has(name) {
+            return !clusters.was_sent(name, cluster);
+        }
+        // The client has yet to drop the endpoints of a cluster that was just removed.
+        if session.subscription(ResourceType::Endpoints).wants(name) {
+            return false;
+        }
+        // Routes wait until a new cluster is warm, which only the acknowledgment shows if it has a health check.
+        !cluster.refs().has_health_check || names::is_at_egress(name)
     };
-    clusters.pending().filter(is_urgent).collect()
+    take_batch(clusters.pending().filter(can_overtake))
 }
 
 /// Returns whether the client has accepted or rejected every resource of a type that can be sent.
@@ -182,7 +179,7 @@ fn readiness(session: &Session, encoded: &Encoded) -> Readiness {
         let known = clusters.has(name);
         let rejected =
             || clusters.table().get(name).is_none_or(|c| clusters.has_rejected(name, c.version()));
-        if !known && rejected() {
+        if (!known || clusters.early_version(name).is_some()) && rejected() {
             return Readiness::Blocked;
         }
         // Rejected endpoints leave the cluster in place, so they do not block its users.

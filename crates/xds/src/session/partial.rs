@@ -1,6 +1,6 @@
 //! Applies the small changes of a configuration that has to wait, so that the owner who causes the wait delays no other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryResponse;
@@ -15,28 +15,35 @@ pub(super) const MAX_CHANGES_PER_OWNER: usize = 128;
 const MAX_CHANGES: usize = 1024;
 /// What each update counts as at least, because a few resources can be large.
 pub(super) const MIN_CHANGES: usize = 16;
+/// The same for an update that prolongs the wait with a health check.
+const MIN_CHECKED_CHANGES: usize = 64;
 
 type Changes = BTreeMap<(ResourceType, Arc<str>), Arc<Encoded>>;
 
 impl Session {
     /// Adds or replaces the named `listeners` of `config` and what they refer to, for each owner that is within its
-    /// limit. It removes nothing, and confirms no version.
+    /// limit. It removes no listener, and confirms no version.
     pub fn on_partial_config(
         &mut self,
         config: &Config,
         listeners: BTreeMap<Arc<str>, Vec<Arc<str>>>,
     ) -> Vec<DeltaDiscoveryResponse> {
         let secrets = self.subscription(ResourceType::Secret).table();
-        if !config.secrets.keys().all(|name| secrets.is_desired(name)) {
+        if !self.is_listening() || !config.secrets.keys().all(|name| secrets.is_desired(name)) {
             return Vec::new();
         }
 
+        let warming = BTreeSet::from_iter(self.warming_clusters().map(|(name, _)| name.clone()));
         let mut total: usize = self.partial_changes.values().sum();
         for (owner, names) in listeners {
-            let Some(changes) = self.changes(config, &names) else { continue };
+            let Some(changes) = self.changes(config, &names, &warming) else { continue };
             let count = changes.keys().filter(|(kind, _)| *kind != ResourceType::Endpoints).count();
             if count > 0 {
-                let cost = count.max(MIN_CHANGES);
+                let cost = count.max(if starts_health_check(&changes) {
+                    MIN_CHECKED_CHANGES
+                } else {
+                    MIN_CHANGES
+                });
                 let used = self.partial_changes.get(&owner).unwrap_or(&0) + cost;
                 if used > MAX_CHANGES_PER_OWNER || total + cost > MAX_CHANGES {
                     continue;
@@ -46,32 +53,50 @@ impl Session {
             }
 
             for ((kind, name), encoded) in changes {
+                // Otherwise routes would wait for endpoints that the client no longer subscribes to.
+                if kind == ResourceType::Cluster && !config.endpoints.contains_key(&name) {
+                    self.subscription_mut(ResourceType::Endpoints).unset(&name);
+                }
                 self.subscription_mut(kind).set(name, encoded);
             }
         }
         self.next_responses()
     }
 
-    /// Applies the configuration of an egress without starting a health check: a changed cluster with one stays as
-    /// it is, and a new one lacks it. It confirms no version.
-    pub fn on_config_without_checks(&mut self, mut config: Config) -> Vec<DeltaDiscoveryResponse> {
+    /// Applies the configuration of an egress, except that the meshes whose health checks it waits for start no
+    /// further ones. It confirms no version.
+    pub fn on_partial_egress_config(&mut self, mut config: Config) -> Vec<DeltaDiscoveryResponse> {
+        if !self.is_listening() {
+            return Vec::new();
+        }
+
+        let warming_meshes =
+            BTreeSet::from_iter(self.warming_clusters().map(|(_, cluster)| &cluster.refs().mesh));
         let desired = self.subscription(ResourceType::Cluster).table();
-        for (name, cluster) in &mut config.clusters {
-            if let Some(unchecked) = &cluster.refs().unchecked {
-                *cluster = desired.get(name).unwrap_or(unchecked).clone();
-            }
+        for (name, cluster) in std::mem::take(&mut config.clusters) {
+            let must_wait =
+                cluster.refs().has_health_check && warming_meshes.contains(&cluster.refs().mesh);
+            let current = if must_wait { desired.get(&name).cloned() } else { Some(cluster) };
+            config.clusters.extend(current.map(|cluster| (name, cluster)));
         }
         self.on_config(config, self.target.unwrap_or_default())
     }
 
-    /// Returns how `listeners` and what they refer to differ from the desired resources. Returns `None` if they need
-    /// a new cluster with a health check, which would prolong the wait.
-    fn changes(&self, config: &Config, listeners: &[Arc<str>]) -> Option<Changes> {
+    /// Returns how `listeners` and what they refer to differ from the desired resources. Returns `None` if they
+    /// have a `warming` cluster and would start another health check, which would prolong the wait.
+    fn changes(
+        &self,
+        config: &Config,
+        listeners: &[Arc<str>],
+        warming: &BTreeSet<Arc<str>>,
+    ) -> Option<Changes> {
         let mut changes = Changes::new();
+        let mut causes_wait = false;
         let mut remaining =
             Vec::from_iter(listeners.iter().map(|name| (ResourceType::Listener, name)));
         while let Some((kind, name)) = remaining.pop() {
             let Some(encoded) = config.resources(kind).get(name) else { continue };
+            causes_wait |= kind == ResourceType::Cluster && warming.contains(name);
             let refs = encoded.refs();
             remaining.extend(refs.routes.iter().map(|name| (ResourceType::Route, name)));
             remaining.extend(refs.filters.iter().map(|name| (ResourceType::Filter, name)));
@@ -81,8 +106,7 @@ impl Session {
 
             let previous = self.subscription(kind).table().get(name);
             let encoded = match previous {
-                None if refs.has_health_check => return None,
-                _ if refs.has_health_check || refs.is_placeholder => continue,
+                _ if refs.is_placeholder => continue,
                 Some(previous) if kind == ResourceType::Listener => {
                     chains::successor(encoded, previous.version())
                 }
@@ -92,6 +116,11 @@ impl Session {
                 changes.insert((kind, name.clone()), encoded);
             }
         }
-        Some(changes)
+
+        (!causes_wait || !starts_health_check(&changes)).then_some(changes)
     }
+}
+
+fn starts_health_check(changes: &Changes) -> bool {
+    changes.values().any(|resource| resource.refs().has_health_check)
 }

@@ -22,6 +22,9 @@ pub(super) const MAX_REJECTED: usize = 1024;
 /// Maximum stored length of a NACK message.
 const MAX_ERROR_BYTES: usize = 4096;
 
+/// Precedes the version of a resource whose acknowledgment is ignored, so that it equals no desired version.
+const SENT_EARLY: &str = "unconfirmed-";
+
 #[derive(Debug, Default)]
 pub(super) struct Subscription {
     /// Whether the first request for this type has arrived.
@@ -57,6 +60,11 @@ impl Subscription {
     /// Sets one desired resource.
     pub(super) fn set(&mut self, name: Arc<str>, encoded: Arc<Encoded>) {
         self.dirty.extend(self.table.set(name, encoded));
+    }
+
+    /// Removes one desired resource.
+    pub(super) fn unset(&mut self, name: &str) {
+        self.dirty.extend(self.table.unset(name));
     }
 
     /// Handles an ACK or NACK of the in-flight response.
@@ -238,7 +246,7 @@ impl Subscription {
     }
 
     fn is_in_flight(&self, name: &str) -> bool {
-        self.in_flight.as_ref().is_some_and(|in_flight| in_flight.contains(name))
+        self.in_flight.as_ref().is_some_and(|in_flight| in_flight.get(name).is_some())
     }
 
     /// Returns whether a response other than a removal is unacknowledged.
@@ -357,17 +365,25 @@ impl Subscription {
         self.in_flight = Some(in_flight);
     }
 
-    /// Records that a resource was sent while another response is in flight. Returns false if it already was.
-    /// It counts as present, but is sent again to be acknowledged.
-    pub(super) fn mark_sent_early(&mut self, name: &Arc<str>, encoded: &Encoded) -> bool {
-        let version = format!("unconfirmed-{}", encoded.version());
-        if self.has_version(name, &version) {
-            return false;
-        }
+    /// Returns the version that was [sent early](Self::mark_sent_early), unless the client has accepted one since.
+    pub(super) fn early_version(&self, name: &str) -> Option<&str> {
+        self.version(name)?.strip_prefix(SENT_EARLY)
+    }
 
+    /// Returns whether the last that was sent of a resource, and is not acknowledged yet, is `encoded`.
+    pub(super) fn was_sent(&self, name: &str, encoded: &Arc<Encoded>) -> bool {
+        match self.early_version(name) {
+            Some(version) if self.resend.contains(name) => version == encoded.version(),
+            _ => self.in_flight.as_ref().and_then(|in_flight| in_flight.get(name)) == Some(encoded),
+        }
+    }
+
+    /// Records that a resource was sent while another response is in flight. It counts as present, but is sent again
+    /// to be acknowledged.
+    pub(super) fn mark_sent_early(&mut self, name: &Arc<str>, encoded: &Encoded) {
+        let version = format!("{SENT_EARLY}{}", encoded.version());
         self.table.set_acked(name, Some(ClientState::Version(version.into())));
         self.resend.insert(name.clone());
-        true
     }
 
     /// The same for a removal. Returns false if the resource is part of the response in flight.

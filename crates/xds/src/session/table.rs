@@ -95,6 +95,13 @@ impl Table {
         }
     }
 
+    /// Removes one desired resource. Returns its name if it was desired.
+    pub(super) fn unset(&mut self, name: &str) -> Option<Arc<str>> {
+        let index = self.position(name).ok()?;
+        let entry = self.desired.remove(index);
+        Some(self.retire(entry))
+    }
+
     fn add(&mut self, index: usize, name: Arc<str>, encoded: Arc<Encoded>) -> Arc<str> {
         let subscribed = self.other_names.remove(&name);
         self.desired.insert(index, Entry { name: name.clone(), encoded, subscribed, acked: false });

@@ -16,7 +16,7 @@ use envoy_types::pb::google::rpc::Status;
 use envoy_types::util::pack_any;
 
 use super::*;
-use crate::config::{References, Resources, Urgency};
+use crate::config::{References, Resources};
 use ResourceType::{
     Cluster as Cds, Endpoints as Eds, Listener as Lds, Route as Rds, Secret as Sds,
 };
@@ -543,7 +543,7 @@ fn partial_changes_are_limited_for_each_owner() {
     };
     let allowed = partial::MAX_CHANGES_PER_OWNER / partial::MIN_CHANGES;
 
-    let mut session = Session::new();
+    let mut session = listening(config("", "listener", ""));
     for _ in 0..2 {
         session.on_config(revision(0, 0), at_version(1));
         for evil in 1..100 {
@@ -558,40 +558,69 @@ fn partial_changes_are_limited_for_each_owner() {
     }
 }
 
-#[test]
-fn adds_and_removes_clusters_during_a_health_check() {
-    let with_checked = |names: &[&str]| {
-        let mut config = config("", "listener", "");
-        for &name in names {
-            let cluster = Cluster { name: name.into(), ..Default::default() };
-            let urgent = References { urgency: Urgency::Always, ..References::default() };
-            let unchecked = Some(Encoded::new(cluster.clone(), urgent));
-            let checked = Cluster { health_checks: vec![Default::default()], ..cluster };
-            let refs = References { has_health_check: true, unchecked, ..References::default() };
-            config.clusters.insert(name.into(), Encoded::new(checked, refs));
-        }
-        config
-    };
-
+/// Returns a session whose client has accepted the listeners of `config`, but not yet its clusters.
+fn listening(config: Config) -> Session {
     let mut session = Session::new();
-    session.on_config(with_checked(&["slow"]), at_version(1));
+    session.on_config(config, at_version(1));
     session.on_request(&subscribe(Cds, &[])).unwrap();
     let response_nonce = session.on_request(&subscribe(Lds, &[])).unwrap().remove(0).nonce;
     session.on_request(&DeltaDiscoveryRequest { response_nonce, ..subscribe(Lds, &[]) }).unwrap();
+    session
+}
 
-    let added = session.on_config_without_checks(with_checked(&["slow", "new"]));
-    assert_eq!(Vec::from_iter(added[0].resources.iter().map(|cluster| &cluster.name)), ["new"]);
-    let removed = session.on_config_without_checks(with_checked(&["slow"]));
-    assert_eq!(removed[0].removed_resources, ["new"]);
+/// Returns the configuration of an egress with a checked cluster for each `mesh@content`.
+fn with_health_checks(specs: &str) -> Config {
+    let mut config = config("", "listener", "");
+    for (mesh, content, _) in parse_specs(specs) {
+        let cluster = Cluster { alt_stat_name: content.into(), ..Default::default() };
+        let refs =
+            References { has_health_check: true, mesh: Some(mesh.into()), ..References::default() };
+        config.clusters.insert(names::at_egress(mesh).into(), Encoded::new(cluster, refs));
+    }
+    config
+}
 
-    let mut with_inbound = with_checked(&["slow"]);
-    let refs = References { urgency: Urgency::WhenAdded, ..References::default() };
-    with_inbound.clusters.insert("application".into(), Encoded::new(Cluster::default(), refs));
-    with_inbound.listeners.extend(config("", "inbound>application", "").listeners);
-    let responses = session.on_config(with_inbound, at_version(2));
-    assert_eq!(
-        Vec::from_iter(responses.iter().map(|response| &response.resources[0].name)),
-        ["application", "inbound"]
-    );
+fn upserted(responses: &[DeltaDiscoveryResponse]) -> Vec<&str> {
+    responses
+        .iter()
+        .flat_map(|response| &response.resources)
+        .map(|resource| &*resource.name)
+        .collect()
+}
+
+#[test]
+fn health_check_at_an_egress_delays_only_its_own_mesh() {
+    let mut session = listening(with_health_checks("slow@1"));
+    for specs in ["slow@2 other@1", "slow@3 other@2", "slow@4 other@1"] {
+        let responses = session.on_partial_egress_config(with_health_checks(specs));
+        assert_eq!(upserted(&responses), ["external|other|"]);
+    }
+
+    let responses = session.on_partial_egress_config(with_health_checks("slow@5"));
+    assert_eq!(responses[0].removed_resources, ["external|other|"]);
     assert_eq!(session.acked_version(), None);
+}
+
+#[test]
+fn new_inbound_overtakes_a_health_check() {
+    let mut session = listening(with_health_checks("slow"));
+    let mut next = with_health_checks("slow");
+    next.clusters.extend(config("application", "", "").clusters);
+    next.listeners.extend(config("", "inbound>application", "").listeners);
+
+    assert_eq!(upserted(&session.on_config(next, at_version(2))), ["application", "inbound"]);
+    assert_eq!(session.acked_version(), None);
+}
+
+#[test]
+fn partial_change_can_make_a_cluster_static() {
+    let mut first = config("pay@eds", "listener", "");
+    first.clusters.extend(with_health_checks("slow").clusters);
+    let mut session = listening(first);
+
+    let mut next = config("pay@static", "outbound>pay", "");
+    next.endpoints.clear();
+    let responses =
+        session.on_partial_config(&next, [("shop".into(), vec!["outbound".into()])].into());
+    assert_eq!(upserted(&responses), ["pay", "outbound"]);
 }

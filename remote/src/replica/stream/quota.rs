@@ -87,7 +87,7 @@ impl ProxyStream {
             let listeners = world.listeners_by_owner(&self.proxy, &self.plan, &configured);
             self.out.extend(self.session.on_partial_config(&configured.config, listeners));
         } else {
-            self.out.extend(self.session.on_config_without_checks(configured.config));
+            self.out.extend(self.session.on_partial_egress_config(configured.config));
         }
         self.deferred = Some(Box::new(configured.dependencies.state));
     }

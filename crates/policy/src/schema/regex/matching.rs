@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use regex_automata::nfa::thompson::{self, NFA, State, WhichCaptures};
+use regex_automata::util::look::LookSet;
 use regex_automata::util::primitives::StateID;
 use regex_automata::util::syntax;
 
@@ -35,17 +36,16 @@ fn dfa_bytes(pattern: &str) -> Option<u64> {
         .ok()?;
     let inputs =
         Vec::from_iter(nfa.byte_classes().representatives(..).filter_map(|unit| unit.as_u8()));
+    let assumptions = subsets(nfa.look_set_any());
     let mut search = Search { nfa: &nfa, visited_at: vec![0; nfa.states().len()], steps: 1 };
 
     let start = vec![nfa.start_anchored()];
     let mut known = BTreeSet::from([start.clone()]);
     let mut remaining = vec![start];
     while let Some(states) = remaining.pop() {
-        let mut outcomes = vec![
-            search.closure(&states, Assertions::Hold),
-            search.closure(&states, Assertions::Fail),
-        ];
-        outcomes.dedup();
+        let outcomes = BTreeSet::from_iter(
+            assumptions.iter().map(|holding| search.closure(&states, *holding)),
+        );
         for reached in outcomes {
             for &byte in &inputs {
                 let next = search.advance(&reached, byte);
@@ -62,11 +62,15 @@ fn dfa_bytes(pattern: &str) -> Option<u64> {
     Some(search.steps * STEP_BYTES)
 }
 
-/// What is assumed of assertions such as `\b`, which depend on the input.
-#[derive(Clone, Copy, PartialEq)]
-enum Assertions {
-    Hold,
-    Fail,
+/// Returns all combinations of assertions such as `^` and `\b`, because the input decides which hold. RE2 has six.
+fn subsets(assertions: LookSet) -> Vec<LookSet> {
+    let mut subsets = vec![LookSet::empty()];
+    for assertion in assertions.iter() {
+        for without in subsets.clone() {
+            subsets.push(without.insert(assertion));
+        }
+    }
+    subsets
 }
 
 struct Search<'a> {
@@ -78,7 +82,7 @@ struct Search<'a> {
 
 impl Search<'_> {
     /// Returns the states that consume a byte, and that `states` lead to without one.
-    fn closure(&mut self, states: &[StateID], assertions: Assertions) -> Vec<StateID> {
+    fn closure(&mut self, states: &[StateID], holding: LookSet) -> Vec<StateID> {
         let started_at = self.steps;
         let mut reached = Vec::new();
         let mut remaining = states.to_vec();
@@ -92,7 +96,7 @@ impl Search<'_> {
                 State::Union { alternates } => remaining.extend(alternates),
                 State::BinaryUnion { alt1, alt2 } => remaining.extend([alt1, alt2]),
                 State::Capture { next, .. } => remaining.push(*next),
-                State::Look { next, .. } if assertions == Assertions::Hold => remaining.push(*next),
+                State::Look { look, next } if holding.contains(*look) => remaining.push(*next),
                 State::Look { .. } | State::Fail | State::Match { .. } => {}
             }
         }
@@ -141,6 +145,7 @@ mod tests {
             "(.?){1000}!",
             "[ab]*a[ab]{20}",
             r".*\b.{20}",
+            r".*a\B(?:.|^){16}x",
             ".*a{1000}a{1000}b",
             "(?:a|b|a{1000}a{1000}c)*x",
             "(xa|xb|xay)*y(xa|xb|xay){20}",

@@ -18,7 +18,7 @@ fn any_config(bad: bool) -> impl Strategy<Value = Config> {
     let clusters = prop::collection::vec(prop::option::of(content.clone()), 4);
     let user = (content, any::<bool>(), 1u8..16);
     let listeners = prop::collection::vec(prop::option::of(user), 3);
-    (clusters, listeners).prop_map(|(mut clusters, listeners)| {
+    (clusters, listeners).prop_map(move |(mut clusters, listeners)| {
         let (mut lds, mut rds) = (String::new(), String::new());
         for (i, listener) in listeners.iter().enumerate() {
             let Some((bytes, by_route, mask)) = listener else { continue };
@@ -38,7 +38,14 @@ fn any_config(bad: bool) -> impl Strategy<Value = Config> {
         let cds = clusters.iter().enumerate();
         let cds: Vec<String> =
             cds.filter_map(|(i, bytes)| bytes.map(|bytes| format!("c{i}@{bytes}"))).collect();
-        config(&cds.join(" "), &lds, &rds)
+        let mut config = config(&cds.join(" "), &lds, &rds);
+
+        // Further clusters overtake a response with this one. They are sent twice, which the client forbids for invalid ones.
+        if !bad && let Some(cluster) = config.clusters.get_mut("c0") {
+            let refs = References { has_health_check: true, ..References::default() };
+            *cluster = Encoded::with_version(cluster.any(), cluster.version().to_owned(), refs);
+        }
+        config
     })
 }
 
