@@ -49,14 +49,14 @@ fn dfa_bytes(pattern: &str) -> Option<u64> {
         for reached in outcomes {
             for &byte in &inputs {
                 let next = search.advance(&reached, byte);
+                if search.steps * STEP_BYTES > CACHE_BYTES {
+                    return None;
+                }
                 if !known.contains(&next) {
                     known.insert(next.clone());
                     remaining.push(next);
                 }
             }
-        }
-        if search.steps * STEP_BYTES > CACHE_BYTES {
-            return None;
         }
     }
     Some(search.steps * STEP_BYTES)
