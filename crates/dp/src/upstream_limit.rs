@@ -21,11 +21,11 @@ use tokio::time::Instant;
 use crate::relay::wire::{CLUSTER, Response, TypedResource};
 use crate::{Admin, AdminError, lock};
 
-/// About as many connections as Envoy can open.
+/// An assumed upper bound on the rate at which Envoy opens connections.
 const CONNECTIONS_PER_MILLISECOND: u64 = 30;
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Leaves room for the connections that open while a large update blocks Envoy's admin interface for five seconds.
+/// Leaves room for connections at that rate while a large update blocks Envoy's admin interface for five seconds.
 const MIN_SAFE_FILES: u64 = 256 << 10;
 
 /// Envoy's limit of open files.

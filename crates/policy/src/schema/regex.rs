@@ -75,7 +75,7 @@ pub(crate) struct UntrustedPatterns {
 impl UntrustedPatterns {
     /// Adds a pattern, and returns its [`compiled_bytes`] plus what matching is charged as.
     pub(crate) fn charge(&mut self, pattern: &str) -> u64 {
-        /// Twice a namespace's default quota. Measuring that much takes about 50 ms.
+        /// Twice a namespace's default quota. Further patterns are assumed to be the worst case.
         const MAX_MEASURED_BYTES: u64 = 16 << 20;
 
         let instructions = instructions(pattern);

@@ -370,7 +370,7 @@ impl Subscription {
         self.version(name)?.strip_prefix(SENT_EARLY)
     }
 
-    /// Returns whether the last that was sent of a resource, and is not acknowledged yet, is `encoded`.
+    /// Returns whether `encoded` is the latest unacknowledged version that was sent.
     pub(super) fn was_sent(&self, name: &str, encoded: &Arc<Encoded>) -> bool {
         match self.early_version(name) {
             Some(version) if self.resend.contains(name) => version == encoded.version(),

@@ -192,7 +192,7 @@ fn headless_service_does_not_evaluate_skipped_policies() {
 }
 
 #[test]
-fn restarted_pod_is_reachable_before_the_next_configuration() {
+fn service_without_instances_gets_endpoints_before_the_next_plan() {
     let service = json!({"type": "ClusterService", "name": "api.evil", "ports": [{"port": 80, "service": SERVICE}]});
     let without_pods = cases::snapshot(&cases::resources(&format!("{MESH}---\n{service}")));
     let before = World::new(cases::ZONE, Loopback::Denied, &without_pods);

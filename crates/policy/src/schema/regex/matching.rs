@@ -14,7 +14,7 @@ use regex_automata::util::syntax;
 const STEP_BYTES: u64 = 4;
 /// About all that RE2 caches for one pattern.
 const CACHE_BYTES: u64 = 2 << 20;
-/// Limits the patterns of a namespace that overflow the cache to a few milliseconds for each request.
+/// Limits a namespace to about 3,000 instructions in patterns that overflow the cache. Each runs for every input byte.
 const SLOW_INSTRUCTION_BYTES: u64 = 2 << 10;
 
 /// Returns the bytes that matching is charged as, for a valid pattern with this many `instructions`. The time that this
