@@ -269,7 +269,7 @@ async fn restore(
     let id = normalize_id(&params.id);
     update_revocations(&api, &params.token_kind(&api)?, &request.into_parts().0, |ids| {
         let before = ids.len();
-        ids.retain(|revoked| *revoked != id);
+        ids.retain(|revoked| normalize_id(revoked) != id);
         Ok(ids.len() < before)
     })
     .await
@@ -293,9 +293,13 @@ async fn update_revocations(
     .await
 }
 
-/// Normalizes an ID. `openssl` prints serial numbers in upper case, and some tools add colons.
+/// Normalizes an ID. Tools print a serial number in either case, with or without colons and leading zeros.
 fn normalize_id(id: &str) -> String {
-    id.replace(':', "").to_ascii_lowercase()
+    let id = id.replace(':', "").to_ascii_lowercase();
+    let digits = id.trim_start_matches('0');
+    let padding = "0".repeat(digits.len() % 2);
+    let serial = padding + digits;
+    if is_serial(&serial) { serial } else { id }
 }
 
 /// Returns whether `text` is a serial number from `higuma generate dataplane-tls`: 20 bytes without
@@ -316,4 +320,19 @@ pub(super) fn internal(detail: String) -> ApiError {
 
 pub(super) fn violation(field: &str, reason: &str) -> Violation {
     Violation { field: field.to_owned(), reason: reason.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leading_zeros_do_not_change_a_serial_number() {
+        let rest = "dd8507155e073e8c00b382268bbee21e499b";
+        assert_eq!(normalize_id(&format!("00:A0:{rest}")), format!("a0{rest}"));
+        assert_eq!(normalize_id(&format!("1a0{rest}")), format!("01a0{rest}"));
+
+        let token_id = "007f6c1e-3d52-4c5e-9a51-0f3c6f0f7a11";
+        assert_eq!(normalize_id(token_id), token_id);
+    }
 }

@@ -33,7 +33,9 @@ fn key_pair(lab: &Lab, name: &str) -> Result<String> {
 
 fn serial(pem: &str) -> Result<String> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes())?;
-    Ok(x509_parser::parse_x509_certificate(&der)?.1.raw_serial_as_string().replace(':', ""))
+    let (_, certificate) = x509_parser::parse_x509_certificate(&der)?;
+    // DER adds a zero byte to a number whose highest bit is set.
+    Ok(certificate.raw_serial_as_string().trim_start_matches("00:").replace(':', ""))
 }
 
 /// Renews the zone's certificate and returns the new key pair.

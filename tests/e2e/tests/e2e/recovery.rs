@@ -265,7 +265,8 @@ async fn fenced_zone_replaces_leader_that_cannot_reach_global() -> Result<()> {
 
     lab.partition(&first_leader, "global")?;
     apply(&lab, &allow("lost", "*"), "").ok().await?;
-    wait_zone(&lab, "east", "Online").await?;
+    // A zone is also listed as online between the close of its fenced stream and the update of its insight.
+    eventually("the zone syncs again", || lab.cli("wait --for zones").ok()).await?;
     assert_ne!(lab.leader("east").await?, first_leader);
     lab.finish()
 }
