@@ -110,6 +110,12 @@ impl Admin {
         self.stats(LISTENER_STATS).await?.check_listeners(from_control_plane)
     }
 
+    /// Waits for any response, which shows that Envoy's main thread is not blocked.
+    pub(crate) async fn ping(&self) -> Result<(), CallError> {
+        call::read_body(self.get("/ready").await?, MAX_RESPONSE_BYTES).await?;
+        Ok(())
+    }
+
     /// Returns whether another proxy has an mTLS connection open to an HTTP inbound.
     pub(crate) async fn has_http_callers(&self) -> Result<bool, AdminError> {
         Ok(self.stats(INBOUND_CONNECTION_STATS).await?.stats.iter().any(|stat| stat.value > 0))

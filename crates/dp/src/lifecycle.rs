@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures::FutureExt as _;
 use futures::future::OptionFuture;
 use higuma_model::Kind;
 use higuma_serve::{HttpServer, Metrics, Readiness, Tasks, diagnostics, listen};
@@ -288,6 +289,7 @@ impl Proxy {
             .upstreams
             .as_ref()
             .map(|upstreams| upstreams.run(envoy.id(), envoy.admin().clone()));
+        let mut limiter = std::pin::pin!(OptionFuture::from(limiter).fuse());
         tokio::select! {
             exit = envoy.exited() => {
                 self.metrics.up.set(0);
@@ -296,7 +298,7 @@ impl Proxy {
             }
             never = self.watch_readiness(probe.0, probe.1) => match never {},
             never = replicas => match never {},
-            Some(never) = OptionFuture::from(limiter) => match never {},
+            Some(never) = &mut limiter => match never {},
             never = redirect::monitor(&self.readiness), if self.sidecar.dns_port.is_some() => {
                 match never {}
             }
@@ -308,7 +310,10 @@ impl Proxy {
         if let Some(port) = &self.sidecar.reserved_port {
             port.release();
         }
-        self.leave(envoy).await
+        tokio::select! {
+            result = self.leave(envoy) => result,
+            Some(never) = limiter => match never {},
+        }
     }
 
     fn request(&self) -> Request {

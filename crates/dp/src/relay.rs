@@ -313,7 +313,19 @@ impl Relay<'_> {
         self.scrapes.record(&response.type_url, &response.resources)?;
         if let Some(upstreams) = self.upstreams {
             upstreams.record(&response)?;
+            for part in upstreams.split(&response) {
+                upstreams.wait_until_idle().await;
+                self.deliver(envoy, part.encode_to_vec().into()).await?;
+            }
         }
+        self.deliver(envoy, message).await
+    }
+
+    async fn deliver(
+        &self,
+        envoy: &mpsc::Sender<Bytes>,
+        message: Bytes,
+    ) -> Result<(), CloseReason> {
         lock(self.accepted).on_response(&message)?;
         envoy.send(message).await.map_err(|_| CloseReason::Envoy)
     }
@@ -362,7 +374,7 @@ impl Relay<'_> {
 
         loop {
             let request = wire::Request::decode(self.receive(&mut envoy.requests).await?)?;
-            if request.type_url != accepted::LISTENER {
+            if request.type_url != wire::LISTENER {
                 continue;
             }
             if request.nonce == NONCE {

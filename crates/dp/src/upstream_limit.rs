@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,17 +17,19 @@ use higuma_serve::run_blocking;
 use prost::{DecodeError, Message};
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
-use crate::relay::wire::{CLUSTER, Response, TypedResource};
+use crate::relay::wire::{CLUSTER, LISTENER, Response, TypedResource};
 use crate::{Admin, AdminError, lock};
 
 /// An assumed upper bound on the rate at which Envoy opens connections.
 const CONNECTIONS_PER_MILLISECOND: u64 = 30;
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Leaves room for connections at that rate while a large update blocks Envoy's admin interface for five seconds.
+/// Leaves room for connections at that rate while Envoy's admin interface is blocked for five seconds.
 const MIN_SAFE_FILES: u64 = 256 << 10;
+/// Envoy takes about 0.1 s to load clusters of this size if they consist of TLS contexts, which are the slowest.
+const MAX_PART_BYTES: usize = 8 << 10;
 
 /// Envoy's limit of open files.
 #[derive(Clone, Copy)]
@@ -89,11 +92,15 @@ struct MeshCluster {
 pub(crate) struct UpstreamLimiter {
     clusters: Mutex<BTreeMap<String, MeshCluster>>,
     changed: Notify,
+    /// Set once Envoy runs, and locked while the limits are updated.
+    admin: tokio::sync::Mutex<Option<Admin>>,
+    has_listeners: AtomicBool,
 }
 
 impl UpstreamLimiter {
     /// Records the clusters in a response that name their mesh.
     pub(crate) fn record(&self, response: &Response) -> Result<(), DecodeError> {
+        self.has_listeners.fetch_or(response.type_url == LISTENER, Relaxed);
         if response.type_url != CLUSTER {
             return Ok(());
         }
@@ -118,6 +125,44 @@ impl UpstreamLimiter {
         Ok(())
     }
 
+    /// Returns the clusters of a large response in parts, to send ahead of it, each after [`Self::wait_until_idle`].
+    ///
+    /// No limit can change while Envoy loads a response. It skips the clusters that it already has, so the response
+    /// itself is then quick. The zone ignores the nonces of the parts.
+    pub(crate) fn split(&self, response: &Response) -> Vec<Response> {
+        let mut parts = Vec::new();
+        // A starting Envoy would treat the first part as all its clusters.
+        if response.type_url != CLUSTER || !self.has_listeners.load(Relaxed) {
+            return parts;
+        }
+
+        let mut resources = Vec::new();
+        let mut bytes = 0;
+        for resource in &response.resources {
+            resources.push(resource.clone());
+            bytes += resource.len();
+            if bytes >= MAX_PART_BYTES {
+                parts.push(Response {
+                    type_url: CLUSTER.to_owned(),
+                    nonce: format!("{}-part-{}", response.nonce, parts.len()),
+                    resources: std::mem::take(&mut resources),
+                    removed: Vec::new(),
+                });
+                bytes = 0;
+            }
+        }
+        parts
+    }
+
+    /// Waits until Envoy's main thread responds or times out, and no update of the limits is in progress.
+    pub(crate) async fn wait_until_idle(&self) {
+        let Some(admin) = self.admin.lock().await.clone() else { return };
+        if let Err(error) = admin.ping().await {
+            tracing::debug!(%error, "Envoy is still busy");
+        }
+        drop(self.admin.lock().await);
+    }
+
     /// Enforces the limits in the Envoy with process ID `pid`.
     pub(crate) async fn run(&self, pid: u32, admin: Admin) -> Infallible {
         let Some(limit) = FileLimit::inherited() else { return std::future::pending().await };
@@ -128,23 +173,23 @@ impl UpstreamLimiter {
             );
         }
 
+        *self.admin.lock().await = Some(admin.clone());
         let mut breakers = CircuitBreakers::default();
         let mut usage = Usage::default();
         let mut next_poll = Instant::now();
         loop {
-            tokio::select! {
-                // A mesh at its limit must not gain connections by adding clusters.
-                () = self.changed.notified() => {}
-                () = tokio::time::sleep_until(next_poll) => {
-                    match measure(pid, &admin, limit).await {
-                        Ok(measured) => usage = measured,
-                        Err(error) => tracing::debug!(%error, "failed to count upstream connections"),
-                    }
-                    next_poll = Instant::now() + limit.poll_interval();
-                    if !limit.is_near(usage.open_files) && breakers.are_all_closed() {
-                        continue;
-                    }
+            // A mesh at its limit must not gain connections by adding clusters.
+            let has_changed = timeout_at(next_poll, self.changed.notified()).await.is_ok();
+            let _updating = self.admin.lock().await;
+            if Instant::now() >= next_poll {
+                match measure(pid, &admin, limit).await {
+                    Ok(measured) => usage = measured,
+                    Err(error) => tracing::debug!(%error, "failed to count upstream connections"),
                 }
+                next_poll = Instant::now() + limit.poll_interval();
+            }
+            if !has_changed && !limit.is_near(usage.open_files) && breakers.are_all_closed() {
+                continue;
             }
 
             let full = self.full_clusters(limit, &usage);
@@ -296,6 +341,22 @@ mod tests {
         assert_eq!(full(&[("a/x", 1_450), ("a/y", 0), ("b/x", 400)]), ["a/x", "a/y"]);
         assert_eq!(full(&[("a/x", 3_500), ("b/x", 0)]), ["a/x"]);
         assert_eq!(full(&[("a/x", 4_500), ("b/x", 0)]), ["a/x", "b/x"]);
+    }
+
+    #[test]
+    fn splits_large_cluster_updates_once_envoy_has_listeners() {
+        let limiter = UpstreamLimiter::default();
+        let response = |type_url: &str, count| Response {
+            type_url: type_url.to_owned(),
+            resources: vec![Bytes::from(vec![0; MAX_PART_BYTES / 2]); count],
+            ..Response::default()
+        };
+        assert_eq!(limiter.split(&response(CLUSTER, 5)).len(), 0);
+
+        limiter.record(&response(LISTENER, 1)).unwrap();
+        assert_eq!(limiter.split(&response(CLUSTER, 5)).len(), 2);
+        assert_eq!(limiter.split(&response(CLUSTER, 1)).len(), 0);
+        assert_eq!(limiter.split(&response(LISTENER, 5)).len(), 0);
     }
 
     #[test]

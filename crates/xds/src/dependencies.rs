@@ -48,6 +48,14 @@ pub struct PlanState {
 }
 
 impl PlanState {
+    /// Returns whether the policies for the whole proxy, such as MeshPassthrough, have the same effect in `other`.
+    pub fn has_same_proxy_settings(&self, other: &Self) -> bool {
+        match (&self.whole, &other.whole) {
+            (Some(own), Some(other)) => Arc::ptr_eq(own, other) || own.settings == other.settings,
+            (own, other) => own.is_none() && other.is_none(),
+        }
+    }
+
     pub fn outbound_count(&self) -> usize {
         self.outbounds.len()
     }

@@ -78,7 +78,7 @@ pub(crate) struct ProxyStream {
     pacer: Pacer,
     /// The latest plan, if the pacer let only parts of it through. It keeps what the next can reuse.
     deferred: Option<Box<PlanState>>,
-    /// The version of the proxy's own resource in the latest plan.
+    /// The newer of the versions of the proxy's own resource and its Mesh in the latest plan.
     own_version: Option<u64>,
     queued: Option<QueuedPlan>,
     /// Whether a change may have made the queued plan's reduction unnecessary.
@@ -393,9 +393,7 @@ impl ProxyStream {
         }
         self.is_over_quota = false;
 
-        // Clients learn of a new inbound at once, so its listener must not be deferred.
-        let own_version = view.snapshot.get(&self.proxy.key).map(|own| own.version);
-        let has_changed = std::mem::replace(&mut self.own_version, own_version) != own_version;
+        let has_changed = self.record_own_changes(&view, &configured.dependencies.state);
         if !has_changed && !self.pacer.delay().is_zero() {
             self.needs_plan = needed_plan;
             self.defer(&view.world, configured);
@@ -418,6 +416,16 @@ impl ProxyStream {
         self.out.extend(self.session.on_config(configured.config, view.world.versions()));
         self.record_acks();
         Ok(())
+    }
+
+    /// Returns whether the `next` plan has changes that only the proxy's own owners can make. Those are never deferred:
+    /// clients learn of a new inbound at once, and a passthrough policy denies traffic.
+    fn record_own_changes(&mut self, view: &View, next: &PlanState) -> bool {
+        let version = |key: &Key| view.snapshot.get(key).map(|resource| resource.version);
+        let own_version =
+            version(&self.proxy.key).max(version(&Key::mesh_resource(self.proxy.key.mesh())));
+        let previous = std::mem::replace(&mut self.own_version, own_version);
+        previous != own_version || !self.plan.has_same_proxy_settings(next)
     }
 
     /// Subscribes to the configuration's dependencies, and replans if any changed before the

@@ -11,11 +11,10 @@ use prost::{DecodeError, Message as _};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::wire::{self, Request, Resource, Response};
+use super::wire::{self, LISTENER, Request, Resource, Response};
 use crate::expiry::{self, Expiry, Kind};
 
 const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
-pub(super) const LISTENER: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";
 /// A service takes a few KiB. A larger configuration is relayed but not cached.
 const MAX_BYTES: usize = 32 << 20;
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use higuma_model::spec::Outbound;
 use prost::{DecodeError, Message};
 
-use super::accepted::LISTENER;
+use super::wire::LISTENER;
 use super::wire::{Request, Resource, Response};
 use crate::bootstrap;
 use crate::ports::Ports;

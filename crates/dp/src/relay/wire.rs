@@ -20,6 +20,7 @@ use crate::control_plane::Body;
 pub(super) const PATH: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
 pub(crate) const CLUSTER: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
+pub(crate) const LISTENER: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";
 pub(super) const GRPC: &str = "application/grpc";
 
 /// A compression flag and a 32-bit length.

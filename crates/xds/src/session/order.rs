@@ -172,7 +172,7 @@ fn readiness(session: &Session, encoded: &Encoded) -> Readiness {
     for name in &refs.clusters {
         // An egress has one listener for all meshes, and one's external service must not delay another's
         // denial. That cluster keeps its name, so only a new service can be without it.
-        if is_listening && names::is_at_egress(name) {
+        if names::is_at_egress(name) && (is_listening || !clusters.table().is_desired(name)) {
             continue;
         }
 

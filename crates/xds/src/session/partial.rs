@@ -64,18 +64,15 @@ impl Session {
     }
 
     /// Applies the configuration of an egress, except that the meshes whose health checks it waits for start no
-    /// further ones. It confirms no version.
+    /// further ones, and no mesh does before it listens. It confirms no version.
     pub fn on_partial_egress_config(&mut self, mut config: Config) -> Vec<DeltaDiscoveryResponse> {
-        if !self.is_listening() {
-            return Vec::new();
-        }
-
+        let is_starting = !self.is_listening();
         let warming_meshes =
             BTreeSet::from_iter(self.warming_clusters().map(|(_, cluster)| &cluster.refs().mesh));
         let desired = self.subscription(ResourceType::Cluster).table();
         for (name, cluster) in std::mem::take(&mut config.clusters) {
-            let must_wait =
-                cluster.refs().has_health_check && warming_meshes.contains(&cluster.refs().mesh);
+            let must_wait = cluster.refs().has_health_check
+                && (is_starting || warming_meshes.contains(&cluster.refs().mesh));
             let current = if must_wait { desired.get(&name).cloned() } else { Some(cluster) };
             config.clusters.extend(current.map(|cluster| (name, cluster)));
         }

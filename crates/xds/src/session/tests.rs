@@ -602,6 +602,21 @@ fn health_check_at_an_egress_delays_only_its_own_mesh() {
 }
 
 #[test]
+fn starting_egress_gets_its_latest_listener() {
+    let mut session = Session::new();
+    session.on_config(with_health_checks("slow"), at_version(1));
+    let response_nonce = session.on_request(&subscribe(Cds, &[])).unwrap().remove(0).nonce;
+
+    let mut next = with_health_checks("slow new");
+    next.listeners = config("", "stricter>external|new|", "").listeners;
+    session.on_partial_egress_config(next);
+
+    let ack = DeltaDiscoveryRequest { response_nonce, ..subscribe(Cds, &[]) };
+    assert_eq!(session.on_request(&ack).unwrap(), []);
+    assert_eq!(upserted(&session.on_request(&subscribe(Lds, &[])).unwrap()), ["stricter"]);
+}
+
+#[test]
 fn new_inbound_overtakes_a_health_check() {
     let mut session = listening(with_health_checks("slow"));
     let mut next = with_health_checks("slow");

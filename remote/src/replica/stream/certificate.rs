@@ -53,8 +53,11 @@ impl ProxyStream {
                 Some(credential),
                 conditions,
             );
-            let Ok(Some(issued)) = issued else { continue };
-            *credential = issued;
+            match issued {
+                Ok(Some(issued)) => *credential = issued,
+                Err(IssueError::ClockSkew { retained }) => credential.identity = *retained,
+                Ok(None) | Err(_) => continue,
+            }
 
             let updates = secrets(mesh, &credential.identity)
                 .into_iter()
