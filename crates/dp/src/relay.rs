@@ -12,7 +12,7 @@ pub(crate) mod wire;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ use crate::host::DEFAULT_CAPABILITIES;
 use crate::ports::Ports;
 use crate::scrape::IssuedConfigs;
 use crate::status::{Link, Status};
-use crate::upstream_limit::UpstreamLimiter;
+use crate::upstream_limit::{FileLimit, UpstreamLimiter};
 use crate::{AdminAddress, ControlPlane, lock};
 pub(crate) use accepted::{AckTracker, Resources};
 use socket::Downstream;
@@ -42,6 +42,8 @@ use wire::Reader;
 /// A replica responds on every new stream once the proxy is registered. After this long without a
 /// response, the agent looks for another.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout doubles this often, because a busy zone starts a proxy's plan again on each new stream.
+const MAX_TIMEOUT_DOUBLINGS: u32 = 4;
 /// Envoy reconnects within two seconds. After this long it is hung, and must not be kept online.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Envoy may take to load the cached configuration before the zone is tried again.
@@ -79,6 +81,8 @@ struct Session {
     cached: Mutex<Option<Resources>>,
     /// Whether the replica has responded on the current stream.
     responded: AtomicBool,
+    /// How many streams in a row were abandoned for lack of a response.
+    silent_streams: AtomicU32,
     /// Whether the inbound listeners were removed since the zone last sent a configuration.
     has_closed_inbounds: AtomicBool,
     /// Services that were logged as having no instances.
@@ -288,6 +292,7 @@ impl Relay<'_> {
                 None => self.send(to, message).await?,
             }
             if !session.responded.swap(true, Relaxed) {
+                session.silent_streams.store(0, Relaxed);
                 session.has_closed_inbounds.store(false, Relaxed);
                 lock(&session.replaced).take();
                 lock(&session.cached).take();
@@ -311,9 +316,11 @@ impl Relay<'_> {
     async fn send(&self, envoy: &mpsc::Sender<Bytes>, message: Bytes) -> Result<(), CloseReason> {
         let response = wire::Response::decode(message.clone())?;
         self.scrapes.record(&response.type_url, &response.resources)?;
-        if let Some(upstreams) = self.upstreams {
+        if let Some(upstreams) = self.upstreams
+            && let Some(limit) = FileLimit::inherited()
+        {
             upstreams.record(&response)?;
-            for part in upstreams.split(&response) {
+            for part in upstreams.split(&response, limit) {
                 upstreams.wait_until_idle().await;
                 self.deliver(envoy, part.encode_to_vec().into()).await?;
             }
@@ -338,11 +345,12 @@ impl Relay<'_> {
     /// Probes other replicas while this one is degraded or unresponsive. Resolves when the stream
     /// should close.
     async fn monitor(&self, current: &Arc<Connection>, session: &Session) -> CloseReason {
-        let opened = Instant::now();
+        let doublings = session.silent_streams.load(Relaxed).min(MAX_TIMEOUT_DOUBLINGS);
+        let deadline = Instant::now() + FIRST_RESPONSE_TIMEOUT * (1 << doublings);
         loop {
             sleep(bootstrap::rejection_delay()).await;
             let responded = session.responded.load(Relaxed);
-            let silent = !responded && opened.elapsed() > FIRST_RESPONSE_TIMEOUT;
+            let silent = !responded && Instant::now() > deadline;
             if responded {
                 self.set_connected(current);
             } else if silent {
@@ -357,6 +365,7 @@ impl Relay<'_> {
             }
             match self.select(&Preference::Avoid(current.address.clone())).await {
                 Ok(other) if !Arc::ptr_eq(&other, current) && (silent || !other.is_degraded()) => {
+                    session.silent_streams.fetch_add(u32::from(silent), Relaxed);
                     return CloseReason::Handover(other.address.clone());
                 }
                 Err(Link::Rejected(reason)) => return CloseReason::Rejected(reason),

@@ -28,8 +28,6 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Leaves room for connections at that rate while Envoy's admin interface is blocked for five seconds.
 const MIN_SAFE_FILES: u64 = 256 << 10;
-/// Envoy takes about 0.1 s to load clusters of this size if they consist of TLS contexts, which are the slowest.
-const MAX_PART_BYTES: usize = 8 << 10;
 
 /// Envoy's limit of open files.
 #[derive(Clone, Copy)]
@@ -49,6 +47,12 @@ impl FileLimit {
     /// Returns the files for health checks, and for the connections that open between two polls.
     fn reserve(self) -> u64 {
         self.0 / 16
+    }
+
+    /// Returns the size of the clusters that Envoy may load between two polls. It loads TLS contexts, which are the
+    /// slowest, at about 100 KB per second.
+    fn max_part_bytes(self) -> u64 {
+        self.0 / 2
     }
 
     fn poll_interval(self) -> Duration {
@@ -129,7 +133,7 @@ impl UpstreamLimiter {
     ///
     /// No limit can change while Envoy loads a response. It skips the clusters that it already has, so the response
     /// itself is then quick. The zone ignores the nonces of the parts.
-    pub(crate) fn split(&self, response: &Response) -> Vec<Response> {
+    pub(crate) fn split(&self, response: &Response, limit: FileLimit) -> Vec<Response> {
         let mut parts = Vec::new();
         // A starting Envoy would treat the first part as all its clusters.
         if response.type_url != CLUSTER || !self.has_listeners.load(Relaxed) {
@@ -140,8 +144,8 @@ impl UpstreamLimiter {
         let mut bytes = 0;
         for resource in &response.resources {
             resources.push(resource.clone());
-            bytes += resource.len();
-            if bytes >= MAX_PART_BYTES {
+            bytes += resource.len() as u64;
+            if bytes >= limit.max_part_bytes() {
                 parts.push(Response {
                     type_url: CLUSTER.to_owned(),
                     nonce: format!("{}-part-{}", response.nonce, parts.len()),
@@ -348,15 +352,15 @@ mod tests {
         let limiter = UpstreamLimiter::default();
         let response = |type_url: &str, count| Response {
             type_url: type_url.to_owned(),
-            resources: vec![Bytes::from(vec![0; MAX_PART_BYTES / 2]); count],
+            resources: vec![Bytes::from(vec![0; 1_500]); count],
             ..Response::default()
         };
-        assert_eq!(limiter.split(&response(CLUSTER, 5)).len(), 0);
+        assert_eq!(limiter.split(&response(CLUSTER, 5), LIMIT).len(), 0);
 
         limiter.record(&response(LISTENER, 1)).unwrap();
-        assert_eq!(limiter.split(&response(CLUSTER, 5)).len(), 2);
-        assert_eq!(limiter.split(&response(CLUSTER, 1)).len(), 0);
-        assert_eq!(limiter.split(&response(LISTENER, 5)).len(), 0);
+        assert_eq!(limiter.split(&response(CLUSTER, 5), LIMIT).len(), 2);
+        assert_eq!(limiter.split(&response(CLUSTER, 1), LIMIT).len(), 0);
+        assert_eq!(limiter.split(&response(LISTENER, 5), LIMIT).len(), 0);
     }
 
     #[test]

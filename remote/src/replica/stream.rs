@@ -78,6 +78,10 @@ pub(crate) struct ProxyStream {
     pacer: Pacer,
     /// The latest plan, if the pacer let only parts of it through. It keeps what the next can reuse.
     deferred: Option<Box<PlanState>>,
+    /// Set while that plan waits for Envoy to load the previous one.
+    loading_deadline: Option<Instant>,
+    /// Whether Envoy has ever been ready.
+    has_listened: bool,
     /// The newer of the versions of the proxy's own resource and its Mesh in the latest plan.
     own_version: Option<u64>,
     queued: Option<QueuedPlan>,
@@ -171,6 +175,8 @@ impl ProxyStream {
             plan: PlanState::default(),
             pacer: Pacer::new(),
             deferred: None,
+            loading_deadline: None,
+            has_listened: resumed,
             own_version: None,
             queued: None,
             is_reduction_outdated: false,
@@ -292,6 +298,7 @@ impl ProxyStream {
         let sent = self.session.on_request(request);
         self.out.extend(sent.map_err(|error| Status::invalid_argument(error.to_string()))?);
         self.inbound.charge_subscriptions(request, &self.session)?;
+        self.has_listened = self.has_listened || self.session.are_listeners_warm();
         if self.starting && self.session.are_listeners_warm() {
             self.starting = false;
             self.connection.mark_listening();
@@ -393,8 +400,7 @@ impl ProxyStream {
         }
         self.is_over_quota = false;
 
-        let has_changed = self.record_own_changes(&view, &configured.dependencies.state);
-        if !has_changed && !self.pacer.delay().is_zero() {
+        if self.start_deferral(&view, &configured.dependencies.state) {
             self.needs_plan = needed_plan;
             self.defer(&view.world, configured);
             return Ok(());
@@ -416,16 +422,6 @@ impl ProxyStream {
         self.out.extend(self.session.on_config(configured.config, view.world.versions()));
         self.record_acks();
         Ok(())
-    }
-
-    /// Returns whether the `next` plan has changes that only the proxy's own owners can make. Those are never deferred:
-    /// clients learn of a new inbound at once, and a passthrough policy denies traffic.
-    fn record_own_changes(&mut self, view: &View, next: &PlanState) -> bool {
-        let version = |key: &Key| view.snapshot.get(key).map(|resource| resource.version);
-        let own_version =
-            version(&self.proxy.key).max(version(&Key::mesh_resource(self.proxy.key.mesh())));
-        let previous = std::mem::replace(&mut self.own_version, own_version);
-        previous != own_version || !self.plan.has_same_proxy_settings(next)
     }
 
     /// Subscribes to the configuration's dependencies, and replans if any changed before the

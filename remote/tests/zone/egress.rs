@@ -1,6 +1,6 @@
-//! The label that marks an egress until it listens.
+//! The start of an egress, and the label that marks it until it listens.
 
-use higuma_testkit::{AdsClient, AdsStream};
+use higuma_testkit::{AdsClient, AdsStream, XdsType};
 use tonic::transport::Endpoint;
 
 use super::*;
@@ -80,4 +80,33 @@ async fn running_egress_is_not_starting_when_it_reconnects() {
     stream.receive().await.unwrap();
 
     assert!(!is_starting(&zone).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn egress_starts_although_a_mesh_adds_services_faster_than_it_loads_them() {
+    let zone = Zone::start_in(tempfile::tempdir().unwrap(), Vec::new());
+    let mtls = json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]});
+    let mesh = json!({"type": "Mesh", "name": "default", "mtls": mtls});
+    assert_eq!(zone.put("/meshes/default", &mesh).await.0, 201);
+
+    let rename_service = async |number: usize| {
+        let service = json!({"type": "ExternalService", "mesh": "default", "name": "partner",
+            "tags": {"kuma.io/service": format!("partner-{number}")}, "networking": {"address": "192.0.2.1:80"}});
+        let (status, body) = zone.put("/meshes/default/external-services/partner", &service).await;
+        assert!(status < 300, "{body}");
+        wait_for_registrar(&zone).await;
+    };
+    rename_service(0).await;
+
+    let mut client = egress_client();
+    let mut stream = AdsStream::open(channel(&zone).await, None, client.connect()).await.unwrap();
+    for number in 1..10 {
+        let response = stream.receive().await.unwrap();
+        if XdsType::from_url(&response.type_url) == Some(XdsType::Listener) {
+            return;
+        }
+        rename_service(number).await;
+        stream.send(client.accept(&response).unwrap());
+    }
+    panic!("the egress got no listener");
 }

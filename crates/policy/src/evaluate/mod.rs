@@ -410,8 +410,15 @@ impl Selection {
         items.map(|(_, item)| work::merge_steps(&item.conf)).sum()
     }
 
+    /// Returns the policies that [`cluster`](Self::cluster) applies.
+    #[must_use]
+    pub fn without_routes(&self) -> Self {
+        self.without(|policy| policy.kind.phase == Phase::Routes)
+    }
+
     /// Returns the size of what each [charged](Policy::is_charged) policy says about `service`.
     pub fn charged_items(&self, service: &str, cx: Context<'_>) -> Vec<ChargedItems<'_>> {
+        // By zone, because a zone can invent any number of namespaces for one service.
         let mut producers = BTreeMap::<_, regex::UntrustedPatterns>::new();
         let mut all = Vec::new();
         for policy in self.policies().filter(|policy| policy.is_charged()) {
@@ -426,7 +433,7 @@ impl Selection {
                     items.regex_bytes += match policy.role {
                         // A server chooses its clients' next path with a redirect.
                         PolicyRole::Producer => producers
-                            .entry((policy.name().origin.zone(), policy.namespace()))
+                            .entry(policy.name().origin.zone())
                             .or_default()
                             .charge(pattern),
                         _ => regex::compiled_bytes(pattern),

@@ -3,6 +3,7 @@
 //!
 //! Validation only parses patterns. Translating one can take seconds, because it folds the case of Unicode classes.
 
+mod dialect;
 mod matching;
 
 use regex_syntax::ast::parse::ParserBuilder;
@@ -134,7 +135,10 @@ fn size(ast: &Ast, repeats: u32) -> Result<u64, Unsupported> {
             if repeats > MAX_REPEAT || matches!(*repetition.ast, Ast::Repetition(_)) {
                 return Err(repetition.span);
             }
-            Ok((size(&repetition.ast, repeats)? + 1) * u64::from(count) + 1)
+            // RE2 reads a count with spaces or leading zeros as text.
+            let Span { start, end } = repetition.op.span;
+            let operator = (end.offset - start.offset) as u64;
+            Ok((size(&repetition.ast, repeats)? + 1) * u64::from(count) + operator)
         }
         Ast::Group(group) => {
             match &group.kind {
@@ -258,6 +262,7 @@ mod tests {
             r"(a)\1",
             "a{1001}",
             "(a{100}){11}",
+            "(a{000000000000000000000}){1000}",
             "a**",
             "(?x)a",
             r"\u00e9",

@@ -111,14 +111,14 @@ impl OutboundCosts {
         add(&mut self.shared, routers, route_bytes + clusters + size.repeated_endpoint_bytes);
     }
 
-    /// Charges the policies of the service that a cluster leads to.
+    /// Charges the policies, other than routes, of the service that a cluster leads to.
     pub(super) fn add_cluster(
         &mut self,
         site: Site<'_>,
         charged: &[ChargedItems<'_>],
         cluster: &ClusterPlan,
     ) {
-        for items in charged.iter().filter(|items| !items.is_route) {
+        for items in charged {
             add(&mut self.shared, accounts(items.policy, site), items.bytes * COPY_EXPANSION);
         }
 
@@ -311,6 +311,11 @@ impl<'a> MemoryUsage<'a> {
 
     fn quota(&self, account: &Account) -> u64 {
         self.quotas.limit(account.scope, &account.name, Metric::ProxyMemory).unwrap_or(u64::MAX)
+    }
+
+    /// Returns whether an outbound with these `costs` fits in no proxy, whatever else it has.
+    pub(super) fn never_fits(&self, costs: &OutboundCosts) -> bool {
+        costs.shared.iter().any(|(account, bytes)| *bytes > self.quota(account))
     }
 
     /// Explains why something of `account` is omitted from the proxy's configuration.

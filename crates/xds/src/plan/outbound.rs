@@ -421,7 +421,7 @@ impl Sidecar<'_> {
         }
     }
 
-    /// Returns the shared plan for a destination, regardless of quotas.
+    /// Returns the shared plan for a destination, regardless of quotas. If it exceeds one, its clusters may lack settings.
     pub(super) fn outbound(&self, destination: &Destination) -> Arc<Outbound> {
         let selection = self.policies.outbound(&destination.service, self.mesh);
         self.shared_outbound(destination, &selection, &BTreeSet::new())
@@ -571,8 +571,14 @@ impl Sidecar<'_> {
         for subsets in destinations.chunk_by(|first, second| first.service == second.service) {
             let service = &subsets[0].service;
             let policies = self.select(service, recorder.record(service), excluded);
-            let settings = policies.cluster(service, cx);
-            let charged = policies.charged_items(service, cx);
+            // Evaluating further backends of an outbound that will be discarded is work that nobody pays for.
+            let evaluated = if self.memory_usage.never_fits(&costs) {
+                Selection::default()
+            } else {
+                policies.without_routes()
+            };
+            let settings = evaluated.cluster(service, cx);
+            let charged = evaluated.charged_items(service, cx);
 
             for &to in subsets {
                 let cluster = ClusterPlan {

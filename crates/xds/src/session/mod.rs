@@ -19,7 +19,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use envoy_types::pb::envoy::service::discovery::v3::{
@@ -80,6 +80,8 @@ pub struct Session {
     started_health_checks: bool,
     /// What each owner has changed since the last whole configuration.
     partial_changes: BTreeMap<Arc<str>, usize>,
+    /// The meshes that have started health checks at an egress since then.
+    checking_meshes: BTreeSet<Arc<str>>,
 }
 
 impl Session {
@@ -129,6 +131,7 @@ impl Session {
             self.subscription_mut(kind).replace(std::mem::take(config.resources_mut(kind)));
         }
         self.partial_changes.clear();
+        self.checking_meshes.clear();
         self.target = Some(versions);
         self.next_responses()
     }
@@ -194,6 +197,12 @@ impl Session {
     /// Returns whether the client is working through its configuration, and needs no newer one to finish.
     pub fn is_warming(&self) -> bool {
         order::is_warming(self)
+    }
+
+    /// Like [`is_warming`](Self::is_warming), but false if the client has been sent nothing that it has yet to load, or
+    /// if it listens and only waits for health checks.
+    pub fn is_loading(&self) -> bool {
+        order::is_loading(self)
     }
 
     /// Estimates the bytes held for client-supplied names and versions that are not part of the

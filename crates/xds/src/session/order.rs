@@ -104,6 +104,20 @@ pub(super) fn is_warming(session: &Session) -> bool {
     has_certificates && !(are_listeners_warm(session) && is_settled(session, ResourceType::Cluster))
 }
 
+/// See [`Session::is_loading`].
+pub(super) fn is_loading(session: &Session) -> bool {
+    let delays_listeners = |kind: &ResourceType| match kind {
+        ResourceType::Listener | ResourceType::Route | ResourceType::Filter => true,
+        ResourceType::Cluster => {
+            !session.is_listening() || session.warming_clusters().next().is_none()
+        }
+        ResourceType::Endpoints | ResourceType::Secret => !session.is_listening(),
+        ResourceType::Hostname => false,
+    };
+    let mut kinds = ResourceType::ALL.into_iter().filter(delays_listeners);
+    session.target.is_some() && is_warming(session) && kinds.any(|kind| !is_settled(session, kind))
+}
+
 /// Returns the next clusters to send while the client waits for health checks.
 pub(super) fn overtaking_clusters(session: &Session) -> Vec<NamedResource> {
     let clusters = session.subscription(ResourceType::Cluster);
@@ -172,7 +186,7 @@ fn readiness(session: &Session, encoded: &Encoded) -> Readiness {
     for name in &refs.clusters {
         // An egress has one listener for all meshes, and one's external service must not delay another's
         // denial. That cluster keeps its name, so only a new service can be without it.
-        if names::is_at_egress(name) && (is_listening || !clusters.table().is_desired(name)) {
+        if is_listening && names::is_at_egress(name) {
             continue;
         }
 

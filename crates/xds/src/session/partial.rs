@@ -3,11 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use envoy_types::pb::envoy::config::cluster::v3::Cluster;
 use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryResponse;
+use prost::Message as _;
 
 use super::Session;
-use crate::config::{Config, Encoded, ResourceType};
+use crate::config::{Config, Encoded, References, ResourceType};
 use crate::envoy::chains;
+use crate::world::Versions;
 
 /// The resources, other than endpoints, that one owner can change between two whole configurations.
 pub(super) const MAX_CHANGES_PER_OWNER: usize = 128;
@@ -63,20 +66,44 @@ impl Session {
         self.next_responses()
     }
 
-    /// Applies the configuration of an egress, except that the meshes whose health checks it waits for start no
-    /// further ones, and no mesh does before it listens. It confirms no version.
+    /// Applies the configuration of an egress, except that each mesh starts health checks only once between two whole
+    /// configurations. It confirms no version.
     pub fn on_partial_egress_config(&mut self, mut config: Config) -> Vec<DeltaDiscoveryResponse> {
-        let is_starting = !self.is_listening();
-        let warming_meshes =
-            BTreeSet::from_iter(self.warming_clusters().map(|(_, cluster)| &cluster.refs().mesh));
-        let desired = self.subscription(ResourceType::Cluster).table();
-        for (name, cluster) in std::mem::take(&mut config.clusters) {
-            let must_wait = cluster.refs().has_health_check
-                && (is_starting || warming_meshes.contains(&cluster.refs().mesh));
-            let current = if must_wait { desired.get(&name).cloned() } else { Some(cluster) };
-            config.clusters.extend(current.map(|cluster| (name, cluster)));
+        if !self.is_listening() {
+            return self.on_partial_rules(config);
         }
-        self.on_config(config, self.target.unwrap_or_default())
+
+        let mut waiting = std::mem::take(&mut self.checking_meshes);
+        waiting
+            .extend(self.warming_clusters().filter_map(|(_, cluster)| cluster.refs().mesh.clone()));
+        let mut checking = waiting.clone();
+
+        let desired = self.subscription(ResourceType::Cluster).table();
+        for (name, cluster) in &mut config.clusters {
+            let previous = desired.get(name);
+            let starts_check = cluster.refs().has_health_check && previous != Some(cluster);
+            let Some(mesh) = cluster.refs().mesh.clone().filter(|_| starts_check) else { continue };
+            if waiting.contains(&mesh) {
+                *cluster = interim_cluster(previous, cluster);
+            }
+            checking.insert(mesh);
+        }
+
+        let responses = self.on_config(config, self.target.unwrap_or_default());
+        self.checking_meshes = checking;
+        responses
+    }
+
+    /// Applies the permissions and endpoints of an ingress or an egress to the services that it already has. It confirms
+    /// no version.
+    pub fn on_partial_rules(&mut self, mut config: Config) -> Vec<DeltaDiscoveryResponse> {
+        let mut updates = Vec::new();
+        for kind in [ResourceType::Endpoints, ResourceType::Route, ResourceType::Filter] {
+            for resource in std::mem::take(config.resources_mut(kind)) {
+                updates.push((kind, resource));
+            }
+        }
+        self.on_update(updates, Versions::default())
     }
 
     /// Returns how `listeners` and what they refer to differ from the desired resources. Returns `None` if they
@@ -120,4 +147,23 @@ impl Session {
 
 fn starts_health_check(changes: &Changes) -> bool {
     changes.values().any(|resource| resource.refs().has_health_check)
+}
+
+/// Returns a cluster that reaches the servers of `next` without starting a health check.
+fn interim_cluster(previous: Option<&Arc<Encoded>>, next: &Encoded) -> Arc<Encoded> {
+    let decode = |cluster: &Encoded| {
+        Cluster::decode(cluster.body()).expect("invariant: it was encoded as a cluster")
+    };
+    let mut cluster = decode(next);
+    if let Some(previous) = previous {
+        let Cluster { load_assignment, transport_socket_matches, .. } = decode(previous);
+        if load_assignment == cluster.load_assignment
+            && transport_socket_matches == cluster.transport_socket_matches
+        {
+            return previous.clone();
+        }
+    }
+
+    cluster.health_checks.clear();
+    Encoded::new(cluster, References { has_health_check: false, ..next.refs().clone() })
 }

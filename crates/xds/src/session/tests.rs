@@ -568,11 +568,14 @@ fn listening(config: Config) -> Session {
     session
 }
 
-/// Returns the configuration of an egress with a checked cluster for each `mesh@content`.
+/// Returns the configuration of an egress with a checked cluster for each `mesh@content>servers`.
 fn with_health_checks(specs: &str) -> Config {
     let mut config = config("", "listener", "");
-    for (mesh, content, _) in parse_specs(specs) {
-        let cluster = Cluster { alt_stat_name: content.into(), ..Default::default() };
+    for (mesh, content, servers) in parse_specs(specs) {
+        let load_assignment =
+            Some(ClusterLoadAssignment { cluster_name: servers.concat(), ..Default::default() });
+        let cluster =
+            Cluster { alt_stat_name: content.into(), load_assignment, ..Default::default() };
         let refs =
             References { has_health_check: true, mesh: Some(mesh.into()), ..References::default() };
         config.clusters.insert(names::at_egress(mesh).into(), Encoded::new(cluster, refs));
@@ -591,9 +594,18 @@ fn upserted(responses: &[DeltaDiscoveryResponse]) -> Vec<&str> {
 #[test]
 fn health_check_at_an_egress_delays_only_its_own_mesh() {
     let mut session = listening(with_health_checks("slow@1"));
-    for specs in ["slow@2 other@1", "slow@3 other@2", "slow@4 other@1"] {
+    let responses = session.on_partial_egress_config(with_health_checks("slow@2 other@1"));
+    assert_eq!(upserted(&responses), ["external|other|"]);
+    assert!(session.take_started_health_checks());
+
+    // The mesh that overtook cannot prolong the wait either.
+    assert_eq!(session.on_partial_egress_config(with_health_checks("slow@3 other@2")), []);
+
+    // New servers get their calls at once, and their checks later.
+    for specs in ["slow@4 other@2>moved", "slow@4 other@1"] {
         let responses = session.on_partial_egress_config(with_health_checks(specs));
         assert_eq!(upserted(&responses), ["external|other|"]);
+        assert!(!session.take_started_health_checks());
     }
 
     let responses = session.on_partial_egress_config(with_health_checks("slow@5"));
@@ -602,18 +614,17 @@ fn health_check_at_an_egress_delays_only_its_own_mesh() {
 }
 
 #[test]
-fn starting_egress_gets_its_latest_listener() {
-    let mut session = Session::new();
-    session.on_config(with_health_checks("slow"), at_version(1));
-    let response_nonce = session.on_request(&subscribe(Cds, &[])).unwrap().remove(0).nonce;
+fn loading_excludes_health_checks_once_the_client_listens() {
+    let mut starting = Session::new();
+    starting.on_config(with_health_checks("slow"), at_version(1));
+    assert!(!starting.is_loading());
+    starting.on_request(&subscribe(Cds, &[])).unwrap();
+    assert!(starting.is_loading());
 
-    let mut next = with_health_checks("slow new");
-    next.listeners = config("", "stricter>external|new|", "").listeners;
-    session.on_partial_egress_config(next);
-
-    let ack = DeltaDiscoveryRequest { response_nonce, ..subscribe(Cds, &[]) };
-    assert_eq!(session.on_request(&ack).unwrap(), []);
-    assert_eq!(upserted(&session.on_request(&subscribe(Lds, &[])).unwrap()), ["stricter"]);
+    let mut session = listening(with_health_checks("slow"));
+    assert!(!session.is_loading());
+    session.on_partial_egress_config(config("remote", "listener>remote", ""));
+    assert!(session.is_loading(), "the listener waits for endpoints");
 }
 
 #[test]

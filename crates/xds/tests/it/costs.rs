@@ -117,6 +117,32 @@ fn producer_pays_for_its_compiled_patterns() {
 }
 
 #[test]
+fn patterns_are_not_measured_for_each_route_to_their_service() {
+    let backends = Vec::from_iter(
+        (1..=40).map(|port| json!({"kind": "MeshService", "name": format!("db_evil_svc_{port}")})),
+    );
+    let mut split = rule("PathPrefix", "/");
+    split["default"]["backendRefs"] = json!(backends);
+
+    let slow = rule("RegularExpression", "/[ab]*a[ab]{20}");
+    let to = backends.iter().map(|backend| json!({"targetRef": backend, "rules": [slow]}));
+    let patterns = in_namespace(
+        "evil",
+        policy("MeshHTTPRoute", "patterns", json!({"to": Value::from_iter(to)})),
+    );
+
+    let inbound = |port| json!({"port": port, "tags": {"kuma.io/service": format!("db_evil_svc_{port}"), "kuma.io/protocol": "http"}});
+    let mut db = pod(1);
+    db["networking"]["inbound"] = Value::from_iter((1..=40).map(inbound));
+
+    let world = world([db, producer_route([split]), patterns]);
+    let identity = cases::identity();
+    let configured =
+        Steps(8 << 20).run(|| higuma_xds::configure(&world, &web(), identity)).unwrap();
+    assert_eq!(skipped(&configured), ["patterns"]);
+}
+
+#[test]
 fn canary_route_fits_beside_a_default_hash_ring() {
     let backend = |version: &str| json!({"kind": "MeshServiceSubset", "name": SERVICE, "tags": {"version": version}});
     let mut canary = rule("PathPrefix", "/");

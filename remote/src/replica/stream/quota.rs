@@ -73,31 +73,6 @@ impl ProxyStream {
         }
     }
 
-    /// Delays the next configuration for what the latest responses make Envoy do.
-    pub(super) fn pace_after_response(&mut self) {
-        self.pacer.record(self.session.take_drained_outbounds(), self.plan.outbound_count());
-        if self.session.take_started_health_checks() && self.session.is_warming() {
-            self.pacer.start_warming();
-        }
-    }
-
-    /// Sends the parts of a configuration that need not wait for the pacer.
-    pub(super) fn defer(&mut self, world: &World, configured: ProxyConfig) {
-        if self.proxy.kind == ProxyKind::Sidecar {
-            let listeners = world.listeners_by_owner(&self.proxy, &self.plan, &configured);
-            self.out.extend(self.session.on_partial_config(&configured.config, listeners));
-        } else {
-            self.out.extend(self.session.on_partial_egress_config(configured.config));
-        }
-        self.deferred = Some(Box::new(configured.dependencies.state));
-    }
-
-    /// Returns how long to wait before planning again, if the latest configuration was deferred.
-    pub(super) fn deferral(&self) -> Option<Duration> {
-        let is_waiting = self.deferred.is_some() && self.queued.is_none();
-        is_waiting.then(|| self.pacer.delay())
-    }
-
     fn enqueue(&mut self, job: Job, reduction: Option<Reduction>) {
         let turn = Box::pin(self.zone.limits.planners.turn(job, self.plan_owner()));
         self.queued = Some(QueuedPlan { turn, job, reduction });

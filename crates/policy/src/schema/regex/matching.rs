@@ -20,19 +20,21 @@ const SLOW_INSTRUCTION_BYTES: u64 = 2 << 10;
 /// Returns the bytes that matching is charged as, for a valid pattern with this many `instructions`. The time that this
 /// takes is proportional to the result.
 pub(super) fn matching_bytes(pattern: &str, instructions: u64) -> u64 {
-    dfa_bytes(pattern).unwrap_or_else(|| worst_case_bytes(instructions))
+    let bytes = dfa_bytes(pattern);
+    higuma_meter::charge((bytes.unwrap_or(CACHE_BYTES) / STEP_BYTES) as usize);
+    bytes.unwrap_or_else(|| worst_case_bytes(instructions))
 }
 
 pub(super) fn worst_case_bytes(instructions: u64) -> u64 {
     CACHE_BYTES + instructions * SLOW_INSTRUCTION_BYTES
 }
 
-/// Returns `None` if the DFA exceeds the cache, or if the pattern has a Unicode class, which is slow to compile.
+/// Returns `None` if the DFA exceeds the cache, or if the pattern cannot be translated.
 fn dfa_bytes(pattern: &str) -> Option<u64> {
     let nfa = NFA::compiler()
         .syntax(syntax::Config::new().unicode(false).utf8(false))
         .configure(thompson::Config::new().utf8(false).which_captures(WhichCaptures::None))
-        .build(pattern)
+        .build(&super::dialect::from_re2(pattern)?)
         .ok()?;
     let inputs =
         Vec::from_iter(nfa.byte_classes().representatives(..).filter_map(|unit| unit.as_u8()));
@@ -132,6 +134,7 @@ mod tests {
             (r".*/[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(/.*)?$", 32),
             (r"(?i).*\b(android|iphone|ipad)\b.*", 128),
             (r"^(.*?;)?(user=jason)(;.*)?$", 32),
+            (r"/café/\S+[\s-]", 16),
             (r"/files/[^/]{1,255}\.pdf", 512),
         ] {
             let bytes = dfa_bytes(pattern).unwrap();
@@ -144,6 +147,12 @@ mod tests {
         for pattern in [
             "(.?){1000}!",
             "[ab]*a[ab]{20}",
+            "(?:[ab]*a[ab]{20}){00}",
+            "(?:[ab]*a[ab]{20}){0 }",
+            r"[^\s\x00-\x0a\x0c-\xff][ab]*a[ab]{20}",
+            r"(?i)[\xe8\xe9]*\xc9[\xe8\xe9]{20}",
+            r"[\xe8\xe9]*\x{e9}[\xe8\xe9]{20}",
+            r"[a\xc3]*é{0}[a\xc3]{20}",
             r".*\b.{20}",
             r".*a\B(?:.|^){16}x",
             ".*a{1000}a{1000}b",

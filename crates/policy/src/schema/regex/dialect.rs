@@ -1,0 +1,60 @@
+//! Translates the syntax that RE2 and the `regex` crate both accept, but read differently.
+
+/// Returns a pattern that, with Unicode off, matches the same bytes in the `regex` crate as the valid `pattern` does in
+/// RE2. Returns `None` if it may fold the case of bytes beyond ASCII, or has a Unicode class.
+pub(super) fn from_re2(pattern: &str) -> Option<String> {
+    let mut translated = String::new();
+    let mut has_high_bytes = false;
+    let mut rest = pattern;
+    while let Some(character) = take_char(&mut rest) {
+        let mut bytes = Vec::new();
+        match character {
+            '\\' => match take_char(&mut rest)? {
+                'p' | 'P' => return None,
+                // RE2 excludes the vertical tab.
+                's' => translated.push_str(r"[\t\n\f\r ]"),
+                'S' => translated.push_str(r"[^\t\n\f\r ]"),
+                'x' => bytes.push(take_hex(&mut rest)?),
+                other => translated.extend(['\\', other]),
+            },
+            '{' if !starts_with_counts(rest) => bytes.push(b'{'),
+            ascii if ascii.is_ascii() => translated.push(ascii),
+            // A repetition applies only to the last byte.
+            other => bytes.extend(other.to_string().bytes()),
+        }
+
+        for byte in bytes {
+            has_high_bytes |= !byte.is_ascii();
+            translated.push_str(&format!(r"\x{byte:02x}"));
+        }
+    }
+
+    let mut flags = pattern.split("(?").skip(1);
+    let may_fold_case =
+        flags.any(|flags| flags.trim_start_matches(['m', 's', 'U']).starts_with('i'));
+    (!(has_high_bytes && may_fold_case)).then_some(translated)
+}
+
+fn take_char(rest: &mut &str) -> Option<char> {
+    let first = rest.chars().next()?;
+    *rest = &rest[first.len_utf8()..];
+    Some(first)
+}
+
+/// Takes `7f` or `{7f}`.
+fn take_hex(rest: &mut &str) -> Option<u8> {
+    let (digits, after) = match rest.strip_prefix('{') {
+        Some(braced) => braced.split_once('}')?,
+        None => rest.split_at_checked(2)?,
+    };
+    *rest = after;
+    u8::from_str_radix(digits, 16).ok()
+}
+
+/// Returns whether RE2 reads the text after a `{` as a repetition. It allows neither spaces nor leading zeros.
+fn starts_with_counts(text: &str) -> bool {
+    let is_count = |text: &str| text.parse::<u32>().is_ok_and(|count| count.to_string() == text);
+    let Some((counts, _)) = text.split_once('}') else { return false };
+    let (min, max) = counts.split_once(',').unwrap_or((counts, ""));
+    is_count(min) && (max.is_empty() || is_count(max))
+}
