@@ -13,6 +13,10 @@ schemas! {
         /// The meshes of each zone that may not serve all.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         pub served_meshes: BTreeMap<String, Vec<String>>,
+        /// The meshes with Secrets that a later version will send to the zones. Set only if a zone skips an
+        /// external service.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        pub pending_secrets: Vec<String>,
     }
 
     pub struct UnreportedZone {

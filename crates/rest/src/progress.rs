@@ -106,7 +106,7 @@ pub(crate) async fn progress(call: Call) -> Result<ApiResponse, ApiError> {
             redact(zone, &caller);
         }
     }
-    for meshes in propagation.served_meshes.values_mut() {
+    for meshes in propagation.served_meshes.values_mut().chain([&mut propagation.pending_secrets]) {
         meshes.retain(|mesh| caller.has_access_in(&MeshScope::Mesh(mesh.clone())));
     }
     Ok(ApiResponse::ok(propagation.version, propagation))
@@ -141,6 +141,7 @@ pub(crate) fn propagation(api: &Api) -> Propagation {
         zones: BTreeMap::new(),
         unreported: BTreeMap::new(),
         served_meshes: BTreeMap::new(),
+        pending_secrets: Vec::new(),
     };
     for zone in stored.chain(own_zone).collect::<BTreeSet<_>>() {
         let meshes = snapshot.zone(&zone).meshes;
@@ -156,6 +157,16 @@ pub(crate) fn propagation(api: &Api) -> Propagation {
             all.unreported
                 .insert(zone, UnreportedZone { online, excluded: excluded.is_some(), reason });
         }
+    }
+
+    let mut skipped = all.zones.values().flat_map(|zone| &zone.skipped);
+    if api.role == Role::Global
+        && skipped.any(|skipped| skipped.r#type.ends_with(Kind::ExternalService.name()))
+    {
+        for secret in higuma_serve::run_blocking(|| higuma_model::secret_updates(&snapshot)) {
+            all.pending_secrets.push(secret.key.mesh().to_owned());
+        }
+        all.pending_secrets.dedup();
     }
     all
 }

@@ -117,8 +117,24 @@ impl WaitFlags {
             version
         };
 
-        let receivers = Receivers { scope: Scope::of(changed), ..Receivers::all(target) };
-        let result = poll_until_settled(&session.client, receivers, version, self.timeout).await?;
+        let client = &session.client;
+        let deadline = Instant::now() + self.timeout;
+        let receivers = || Receivers { scope: Scope::of(changed), ..Receivers::all(target) };
+        let mut result = poll_until_settled(client, receivers(), version, self.timeout).await?;
+
+        // The global sends the Secrets of an external service at later versions.
+        let mut services = changed.to_vec();
+        services
+            .retain(|key| matches!(key.kind(), Kind::ExternalService | Kind::MeshExternalService));
+        if result.check_in_effect(&services).is_err()
+            && let Ok(Ok(later)) =
+                tokio::time::timeout_at(deadline, version_with_secrets(client, &services)).await
+            && later > version
+        {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            result = poll_until_settled(client, receivers(), later, remaining).await?;
+        }
+
         let summary = result.summary()?;
         result.check_in_effect(changed)?;
         note(summary);
@@ -157,6 +173,17 @@ async fn fetch_progress(client: &Client) -> Result<Progress, CallError> {
     let body = client.send(&Request::get(&["_progress"])).await?.body;
     // An unparsable response comes from a different release.
     Ok(serde_json::from_value(body).unwrap_or_default())
+}
+
+/// Waits for a version in which the zones get all Secrets that they need in the meshes of `services`.
+async fn version_with_secrets(client: &Client, services: &[Key]) -> Result<u64, CallError> {
+    loop {
+        let progress = fetch_progress(client).await?;
+        if !services.iter().any(|key| progress.pending_secrets.contains(key.mesh())) {
+            return Ok(progress.version);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Who must confirm a change.

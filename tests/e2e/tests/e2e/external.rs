@@ -240,6 +240,27 @@ async fn check_egress(lab: &Lab) -> Result<()> {
 }
 
 #[tokio::test]
+async fn wait_includes_the_secrets_of_new_services() -> Result<()> {
+    let topology = Topology::new().globals(1).zone("east", 1).egress("east");
+    let lab = Lab::loopback(topology.manifests(&[MTLS_MESH])).await?;
+    let ca = Authority::new()?.0.pem();
+
+    // The global sends one Secret at a time, so the last arrives long after the services.
+    let mut documents = Vec::new();
+    for number in 0..60 {
+        let name = format!("partner-{number}");
+        let tls = json!({"enabled": true, "caCert": {"secret": name}});
+        documents.push(secret(&name, &ca));
+        documents.push(
+            json!({"type": "ExternalService", "name": name, "tags": {"kuma.io/service": name},
+            "networking": {"address": "192.0.2.1:443", "tls": tls}}),
+        );
+    }
+    apply(&lab, &documents).await?;
+    lab.finish()
+}
+
+#[tokio::test]
 async fn egress_notifies_systemd_once_it_listens() -> Result<()> {
     let topology = Topology::new().globals(1).zone("east", 1).egress("east");
     let lab = Lab::loopback(topology.manifests(&[MTLS_MESH])).await?;

@@ -22,6 +22,7 @@ pub(super) struct Progress {
     /// `None` if the server runs an older release that omits zones without a report.
     unreported: Option<BTreeMap<String, Unreported>>,
     served_meshes: BTreeMap<String, BTreeSet<String>>,
+    pub(super) pending_secrets: BTreeSet<String>,
 }
 
 impl Progress {
