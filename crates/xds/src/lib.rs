@@ -75,11 +75,25 @@ pub fn configure_with(
     mut identity: impl FnMut(&Arc<str>) -> Identity,
 ) -> ProxyConfig {
     let mut plan = plan::plan(world, proxy);
-    let identities: Vec<_> = plan.identities.iter().map(|it| (it.clone(), identity(it))).collect();
+    let mut identities: Vec<_> =
+        plan.identities.iter().map(|it| (it.clone(), identity(it))).collect();
     if identities.iter().any(|(_, identity)| identity.is_empty()) {
         let message = "mTLS is enabled but the proxy has no certificate yet: traffic is blocked \
             until one is issued";
         plan.problems.push(Problem::new(&proxy.key, message));
+    }
+    if proxy.kind == ProxyKind::Egress {
+        for (mesh, identity) in &mut identities {
+            if identity.ca_pem.len() > Identity::MAX_EGRESS_PEM_BYTES {
+                let message = format!(
+                    "an egress trusts only the first {} bytes of its CAs: use fewer MeshTrusts or MeshIdentities",
+                    Identity::MAX_EGRESS_PEM_BYTES
+                );
+                plan.problems
+                    .push(Problem::skipped(&higuma_model::Key::mesh_resource(mesh), message));
+            }
+            *identity = identity.for_egress();
+        }
     }
     let mut config = envoy::config(&plan, &identities);
     let patched = patch::apply(world.quotas(), proxy, &mut plan, &mut config);

@@ -140,7 +140,32 @@ pub struct Identity {
     pub crl_pem: Arc<[u8]>,
 }
 
+/// Returns the certificates of `pem` that fit in an egress, or `None` if even the first does not.
+fn first_certificates(pem: &Arc<[u8]>) -> Option<Arc<[u8]>> {
+    const END: &[u8] = b"-----END CERTIFICATE-----";
+
+    if pem.len() <= Identity::MAX_EGRESS_PEM_BYTES {
+        return Some(pem.clone());
+    }
+    let last =
+        pem[..Identity::MAX_EGRESS_PEM_BYTES].windows(END.len()).rposition(|text| text == END)?;
+    Some(pem[..last + END.len()].into())
+}
+
 impl Identity {
+    /// The most that an egress takes of one mesh's CAs, and of its own chain. Envoy loads them once for each filter chain.
+    pub const MAX_EGRESS_PEM_BYTES: usize = 64 << 10;
+
+    /// Returns the identity without the last certificates, as far as they exceed the limit of an egress.
+    #[must_use]
+    pub fn for_egress(&self) -> Self {
+        let cert_chain_pem =
+            first_certificates(&self.cert_chain_pem).unwrap_or_else(|| self.cert_chain_pem.clone());
+        // Envoy rejects an empty list. The own chain has only CAs of this mesh.
+        let ca_pem = first_certificates(&self.ca_pem).unwrap_or_else(|| cert_chain_pem.clone());
+        Self { cert_chain_pem, ca_pem, ..self.clone() }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.cert_chain_pem.is_empty() || self.key_pem.is_empty() || self.ca_pem.is_empty()
     }

@@ -393,13 +393,14 @@ impl Egress<'_> {
         report.notes.retain(|note| note.severity == Severity::Skipped);
         self.plan.add_notes(mesh_name, &report.notes);
 
-        let matchers = (inbound.route_matchers() + inbound.limit_matchers()) as u64;
+        let mtls =
+            Authorization::new(mesh_name, mesh, self.world.zone(), first.access.get(mesh).clone());
+        let matchers =
+            (inbound.route_matchers() + inbound.limit_matchers() + mtls.trust_domains.len()) as u64;
         if !self.charge(mesh_name, &first.key, matchers * MATCHER_BYTES) {
             return;
         }
 
-        let mtls =
-            Authorization::new(mesh_name, mesh, self.world.zone(), first.access.get(mesh).clone());
         let (stat_prefix, connection) = (Arc::<str>::from(&*cluster.stat_name), inbound.connection);
         let mut route_table = None;
         let handler = if protocol.is_http() {

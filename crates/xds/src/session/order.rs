@@ -62,10 +62,13 @@ pub(super) fn next_update(session: &mut Session, kind: ResourceType) -> Update {
         return Update::Nothing;
     }
 
+    subscription.rotate_to_backlog(&mut pending);
     // Each response with a health check delays the next, so these go last and together.
     pending.sort_by_key(|(_, resource)| resource.refs().has_health_check);
-    let ready = take_batch(pending.into_iter());
+    let ready = take_batch(pending.iter().cloned());
     if !ready.is_empty() || awaits_first {
+        let backlog = pending.get(ready.len()).map(|(name, _)| name.clone());
+        session.subscription_mut(kind).set_backlog(backlog);
         return Update::Upserts(ready);
     }
     if is_partial {
@@ -187,6 +190,10 @@ fn readiness(session: &Session, encoded: &Encoded) -> Readiness {
         // An egress has one listener for all meshes, and one's external service must not delay another's
         // denial. That cluster keeps its name, so only a new service can be without it.
         if is_listening && names::is_at_egress(name) {
+            // A caller that is allowed to reach new servers must not reach the previous ones.
+            if clusters.has_unsent_change(name) {
+                readiness = Readiness::Waiting;
+            }
             continue;
         }
 

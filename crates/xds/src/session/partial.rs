@@ -37,7 +37,6 @@ impl Session {
         }
 
         let warming = BTreeSet::from_iter(self.warming_clusters().map(|(name, _)| name.clone()));
-        let mut total: usize = self.partial_changes.values().sum();
         for (owner, names) in listeners {
             let Some(changes) = self.changes(config, &names, &warming) else { continue };
             let count = changes.keys().filter(|(kind, _)| *kind != ResourceType::Endpoints).count();
@@ -47,12 +46,9 @@ impl Session {
                 } else {
                     MIN_CHANGES
                 });
-                let used = self.partial_changes.get(&owner).unwrap_or(&0) + cost;
-                if used > MAX_CHANGES_PER_OWNER || total + cost > MAX_CHANGES {
+                if !self.charge_partial(owner, cost) {
                     continue;
                 }
-                self.partial_changes.insert(owner, used);
-                total += cost;
             }
 
             for ((kind, name), encoded) in changes {
@@ -70,7 +66,7 @@ impl Session {
     /// configurations. It confirms no version.
     pub fn on_partial_egress_config(&mut self, mut config: Config) -> Vec<DeltaDiscoveryResponse> {
         if !self.is_listening() {
-            return self.on_partial_rules(config);
+            return self.on_partial_egress_routes(&config);
         }
 
         let mut waiting = std::mem::take(&mut self.checking_meshes);
@@ -94,16 +90,48 @@ impl Session {
         responses
     }
 
-    /// Applies the permissions and endpoints of an ingress or an egress to the services that it already has. It confirms
-    /// no version.
-    pub fn on_partial_rules(&mut self, mut config: Config) -> Vec<DeltaDiscoveryResponse> {
-        let mut updates = Vec::new();
-        for kind in [ResourceType::Endpoints, ResourceType::Route, ResourceType::Filter] {
-            for resource in std::mem::take(config.resources_mut(kind)) {
-                updates.push((kind, resource));
+    /// Applies only the endpoints of an ingress or an egress, and the routes of each mesh that is within its limit. Those
+    /// hold its HTTP permissions. It confirms no version.
+    pub fn on_partial_egress_routes(&mut self, config: &Config) -> Vec<DeltaDiscoveryResponse> {
+        let clusters = self.subscription(ResourceType::Cluster).table();
+        let routes = self.subscription(ResourceType::Route).table();
+        let mut by_mesh = BTreeMap::<_, Vec<_>>::new();
+        for (name, route) in &config.routes {
+            // A caller that is allowed to reach new servers must not reach the previous ones.
+            let unchanged =
+                config.clusters.get(name).filter(|cluster| clusters.get(name) == Some(cluster));
+            let Some(mesh) = unchanged.and_then(|cluster| cluster.refs().mesh.clone()) else {
+                continue;
+            };
+            if routes.get(name) != Some(route) {
+                by_mesh
+                    .entry(mesh)
+                    .or_default()
+                    .push((ResourceType::Route, (name.clone(), route.clone())));
+            }
+        }
+
+        let endpoints = config.endpoints.clone().into_iter();
+        let mut updates =
+            Vec::from_iter(endpoints.map(|resource| (ResourceType::Endpoints, resource)));
+        for (mesh, changed) in by_mesh {
+            if self.charge_partial(mesh, changed.len().max(MIN_CHANGES)) {
+                updates.extend(changed);
             }
         }
         self.on_update(updates, Versions::default())
+    }
+
+    /// Counts `cost` changes of an owner. Returns false, and counts nothing, if they exceed a limit.
+    fn charge_partial(&mut self, owner: Arc<str>, cost: usize) -> bool {
+        let used = self.partial_changes.get(&owner).unwrap_or(&0) + cost;
+        let total = self.partial_changes.values().sum::<usize>() + cost;
+        if used > MAX_CHANGES_PER_OWNER || total > MAX_CHANGES {
+            return false;
+        }
+
+        self.partial_changes.insert(owner, used);
+        true
     }
 
     /// Returns how `listeners` and what they refer to differ from the desired resources. Returns `None` if they

@@ -34,6 +34,8 @@ pub(super) struct Subscription {
     /// Names that may be out of sync. An update examines only these, which bounds its cost.
     dirty: BTreeSet<Arc<str>>,
     in_flight: Option<InFlight>,
+    /// The first name that did not fit into the last response.
+    backlog: Option<Arc<str>>,
     /// Names to send even if the client already has them.
     resend: BTreeSet<Arc<str>>,
     /// Names that were reported to the client as nonexistent.
@@ -279,6 +281,27 @@ impl Subscription {
         };
         let dirty = self.dirty.iter().filter_map(|name| self.table.get_named(name));
         dirty.filter(is_pending).map(|(name, encoded)| (name.clone(), encoded.clone()))
+    }
+
+    /// Makes the [`pending`](Self::pending) resources start where the last response ended. Otherwise an owner could keep
+    /// every response full of early names.
+    pub(super) fn rotate_to_backlog(&self, pending: &mut [NamedResource]) {
+        let Some(backlog) = &self.backlog else { return };
+        let start = pending.partition_point(|(name, _)| name < backlog);
+        pending.rotate_left(start);
+    }
+
+    pub(super) fn set_backlog(&mut self, name: Option<Arc<str>>) {
+        self.backlog = name;
+    }
+
+    /// Returns whether the client has a resource, but has yet to be sent its desired version.
+    pub(super) fn has_unsent_change(&self, name: &str) -> bool {
+        let Some(desired) = self.table.get(name) else { return false };
+        self.has(name)
+            && !self.has_version(name, desired.version())
+            && !self.has_rejected(name, desired.version())
+            && !self.was_sent(name, desired)
     }
 
     /// Removes the names that are in sync from the dirty set.

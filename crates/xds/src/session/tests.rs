@@ -628,6 +628,36 @@ fn loading_excludes_health_checks_once_the_client_listens() {
 }
 
 #[test]
+fn constant_changes_of_early_names_do_not_starve_later_ones() {
+    let revision =
+        |content: &str| config(&format!("a@{} z", content.repeat(MAX_RESPONSE_BYTES)), "", "");
+    let mut session = Session::new();
+    session.on_config(revision("1"), at_version(1));
+    let first = session.on_request(&subscribe(Cds, &[])).unwrap();
+    assert_eq!(upserted(&first), ["a"]);
+
+    session.on_config(revision("2"), at_version(2));
+    let ack =
+        DeltaDiscoveryRequest { response_nonce: first[0].nonce.clone(), ..subscribe(Cds, &[]) };
+    assert_eq!(upserted(&session.on_request(&ack).unwrap()), ["z"]);
+}
+
+#[test]
+fn route_of_an_egress_does_not_overtake_its_new_servers() {
+    let revision = |clusters: &str, rules: &str| Config {
+        routes: config("", "", &format!("external|shop|@{rules}")).routes,
+        ..with_health_checks(clusters)
+    };
+    let mut session = listening(revision("shop>old", "deny"));
+    let response_nonce =
+        session.on_request(&subscribe(Rds, &["external|shop|"])).unwrap().remove(0).nonce;
+    session.on_request(&DeltaDiscoveryRequest { response_nonce, ..subscribe(Rds, &[]) }).unwrap();
+
+    assert_eq!(session.on_partial_egress_routes(&revision("shop>new", "allow")), []);
+    assert_eq!(session.on_partial_egress_routes(&revision("shop>old", "allow")).len(), 1);
+}
+
+#[test]
 fn new_inbound_overtakes_a_health_check() {
     let mut session = listening(with_health_checks("slow"));
     let mut next = with_health_checks("slow");

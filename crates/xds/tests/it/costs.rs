@@ -139,7 +139,7 @@ fn patterns_are_not_measured_for_each_route_to_their_service() {
     let identity = cases::identity();
     let configured =
         Steps(8 << 20).run(|| higuma_xds::configure(&world, &web(), identity)).unwrap();
-    assert_eq!(skipped(&configured), ["patterns"]);
+    assert!(configured.config.clusters.contains_key("db_evil_svc_40"), "{:?}", configured.problems);
 }
 
 #[test]
@@ -789,6 +789,22 @@ fn configure_zone_proxy(kind: Kind, documents: impl IntoIterator<Item = Value>) 
     let world = world([mtls_mesh(), own].into_iter().chain(documents));
     let proxy = Proxy::new(Key::new(kind, "", "edge"), cases::ZONE.into());
     higuma_xds::configure(&world, &proxy, cases::identity())
+}
+
+#[test]
+fn egress_takes_a_bounded_part_of_the_cas_of_a_mesh() {
+    let mut identity = cases::identity().clone();
+    assert_eq!(identity.for_egress().ca_pem, identity.ca_pem);
+    identity.ca_pem = identity.ca_pem.repeat(1000).into();
+
+    let egress = json!({"type": "ZoneEgress", "name": "edge", "networking": {"address": "10.1.0.2", "port": 80}});
+    let spec = json!({"match": {"port": 80}, "endpoints": [{"address": "192.0.2.1", "port": 80}]});
+    let world = world([mtls_mesh(), egress, policy("MeshExternalService", "partner", spec)]);
+    let proxy = Proxy::new(Key::new(Kind::ZoneEgress, "", "edge"), cases::ZONE.into());
+
+    let configured = higuma_xds::configure(&world, &proxy, &identity);
+    assert_eq!(skipped(&configured), ["default"]);
+    assert!(configured.config.secrets.values().all(|secret| secret.any().value.len() < 65 << 10));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Issues and renews the certificate of a stream's proxy.
 
-use higuma_xds::{Proxy, ProxyConfig, ResourceType, Versions, configure_with, secrets};
+use higuma_xds::{Proxy, ProxyConfig, ProxyKind, ResourceType, Versions, configure_with, secrets};
 use tonic::Status;
 
 use super::ProxyStream;
@@ -59,9 +59,12 @@ impl ProxyStream {
                 Ok(None) | Err(_) => continue,
             }
 
-            let updates = secrets(mesh, &credential.identity)
-                .into_iter()
-                .map(|secret| (ResourceType::Secret, secret));
+            let identity = match self.proxy.kind {
+                ProxyKind::Egress => credential.identity.for_egress(),
+                ProxyKind::Sidecar | ProxyKind::Ingress => credential.identity.clone(),
+            };
+            let updates =
+                secrets(mesh, &identity).into_iter().map(|secret| (ResourceType::Secret, secret));
             self.out.extend(self.session.on_update(updates, Versions::default()));
         }
     }

@@ -72,7 +72,7 @@ impl ProxyStream {
                 let listeners = world.listeners_by_owner(&self.proxy, &self.plan, &configured);
                 self.session.on_partial_config(&configured.config, listeners)
             }
-            (_, Some(_)) => self.session.on_partial_rules(configured.config),
+            (_, Some(_)) => self.session.on_partial_egress_routes(&configured.config),
             (_, None) => self.session.on_partial_egress_config(configured.config),
         };
         self.out.extend(responses);
