@@ -23,6 +23,11 @@ impl Turns {
         self.queue(client).acquire_owned().await.expect("invariant: a queue is never closed")
     }
 
+    /// Takes a turn if the client has one left.
+    pub fn try_acquire(&self, client: &str) -> Option<OwnedSemaphorePermit> {
+        self.queue(client).try_acquire_owned().ok()
+    }
+
     fn queue(&self, client: &str) -> Arc<Semaphore> {
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(queue) = queues.get(client).and_then(Weak::upgrade) {

@@ -96,6 +96,9 @@ struct BootstrapBody {
     version: Value,
 }
 
+/// Each takes about 4 KiB while the response is built.
+const MAX_CONTROL_PLANES: usize = 64;
+
 async fn serve_bootstrap(
     State(zone): State<Arc<Zone>>,
     auth: RequestAuth,
@@ -126,6 +129,11 @@ async fn serve_bootstrap(
         Document::parse(value).map_err(|violations| ApiError::invalid(Action::Put, violations))?;
     caller.record_rejection(&zone, &document);
     admit(&zone, &auth, &document, &request.instance)?;
+    if request.control_planes.len() > MAX_CONTROL_PLANES {
+        return Err(ApiError::bad_request(format!(
+            "controlPlanes has more than {MAX_CONTROL_PLANES} addresses"
+        )));
+    }
     let control_planes: Vec<(String, u16)> = request
         .control_planes
         .iter()

@@ -154,6 +154,7 @@ impl ProxyStream {
         let document = verified.document().unpack();
         admit(&zone, &document)?;
         let addresses = zone.admit(&verified, &instance).map_err(register_status)?;
+        inbound.charge_proxy(&key)?;
         inbound.charge_storage(&document)?;
         let resumed = !first.initial_resource_versions.is_empty();
         let starting = key.kind() == Kind::ZoneEgress && (!resumed || was_starting(&zone, &key));
@@ -224,7 +225,7 @@ impl ProxyStream {
                 () = self.zone.wait_partitioned() => return Some(Err(Status::unavailable(PARTITIONED))),
                 request = self.inbound.message() => match request {
                     Ok(Some(request)) => {
-                        if let Err(status) = self.handle_request(&request) {
+                        if let Err(status) = self.handle_request_fairly(request).await {
                             return Some(Err(status));
                         }
                     }
@@ -284,6 +285,24 @@ impl ProxyStream {
         self.authn_error = Some(error);
         // The next plan reports the fault.
         self.mailbox.plan();
+        Ok(())
+    }
+
+    /// Handles a request so that a flood of them starves no other stream.
+    async fn handle_request_fairly(
+        &mut self,
+        request: DeltaDiscoveryRequest,
+    ) -> Result<(), Status> {
+        if self.inbound.has_large_subscriptions() {
+            let _turn = self.zone.limits.planners.turn(Job::Update, self.plan_owner()).await;
+            run_blocking(|| self.handle_request(&request))?;
+        } else {
+            self.handle_request(&request)?;
+        }
+
+        if self.out.is_empty() {
+            tokio::task::yield_now().await;
+        }
         Ok(())
     }
 

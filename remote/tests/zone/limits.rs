@@ -203,3 +203,26 @@ async fn urgent_updates_reach_a_proxy_whose_outbounds_do_not_fit() {
         .unwrap();
     assert!(is_frozen(&status().await));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn proxy_cannot_accumulate_replaced_streams() {
+    let zone = Zone::start().await;
+    let mut open = Vec::new();
+    for _ in 0..8 {
+        let mut envoy = zone.connect("a", &web()).await.unwrap();
+        let is_configured = |all: &higuma_testkit::Resources| all.contains_key("listener");
+        wait_for(&mut envoy.resources, "a listener", TIMEOUT, is_configured).await.unwrap();
+        open.push(envoy);
+    }
+
+    let error = zone.connect("a", &web()).await.unwrap().closed().await.to_string();
+    assert!(error.contains("already has 8 ADS streams"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bootstrap_limits_the_addresses_that_it_expands() {
+    let request = json!({"instance": "a", "dataplane": web(), "adminAddress": "127.0.0.1", "adminPort": 9901,
+        "controlPlanes": vec!["127.0.0.1:5678"; 65]});
+    let (status, body) = Zone::start().await.post("/bootstrap", &request).await;
+    assert_eq!(status, 400, "{body}");
+}

@@ -107,8 +107,13 @@ impl PolicyType for MeshTls {
     }
 
     fn proxy(conf: &Self, _: &mut Apply<'_>, settings: &mut ProxySettings) -> Applied {
-        let ciphers: Vec<_> =
-            conf.tls_ciphers.iter().flatten().map(|cipher| cipher.0.clone()).collect();
+        // Each TLS context repeats the list, also at a shared egress.
+        let mut ciphers = Vec::new();
+        for Cipher(name) in conf.tls_ciphers.iter().flatten() {
+            if !ciphers.contains(name) {
+                ciphers.push(name.clone());
+            }
+        }
         let params = TlsParams { ciphers, ..conf.tls_version.unwrap_or_default().to_plan()? };
         let has_ecdsa =
             params.ciphers.is_empty() || params.ciphers.iter().any(|name| name.contains("ECDSA"));

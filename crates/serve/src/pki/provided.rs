@@ -18,6 +18,8 @@ use super::{Authority, CertInfo};
 /// Maximum chain length, which limits signature checks per request. Real chains have two to four
 /// certificates.
 const MAX_CHAIN: usize = 8;
+/// Each zone's CA and revocation list repeats parts of the certificate, and all are written in one transaction.
+const MAX_CERTIFICATE_BYTES: usize = 4 << 10;
 
 const EC_PUBLIC_KEY: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
 /// P-256 and P-384.
@@ -104,6 +106,11 @@ impl ProvidedCa {
 }
 
 fn parse_ca<'a>(der: &'a CertificateDer<'_>, now: i64) -> Result<X509Certificate<'a>, InvalidCa> {
+    if der.len() > MAX_CERTIFICATE_BYTES {
+        return Err(invalid(format!(
+            "a certificate must have at most {MAX_CERTIFICATE_BYTES} bytes in DER"
+        )));
+    }
     let described = CertInfo::from_der(der).map_err(invalid)?;
     let (_, parsed) = parse_x509_certificate(der).map_err(invalid)?;
     let usage = parsed.key_usage().map_err(invalid)?;

@@ -97,7 +97,14 @@ fn can_serve(session: &Session) -> bool {
 pub(super) fn are_listeners_warm(session: &Session) -> bool {
     !session.subscription(ResourceType::Listener).awaits_first()
         && can_serve(session)
-        && is_settled(session, ResourceType::Secret)
+        && !awaits_first_secret(session)
+}
+
+/// Returns whether the client has yet to respond to a secret of which it has no version.
+fn awaits_first_secret(session: &Session) -> bool {
+    let secrets = session.subscription(ResourceType::Secret);
+    secrets.in_flight().any(|(name, _)| !secrets.has(name))
+        || secrets.pending().any(|(name, _)| !secrets.has(&name))
 }
 
 /// Returns whether the client is working through its configuration, and needs no newer one to finish.
@@ -211,8 +218,10 @@ fn readiness(session: &Session, encoded: &Encoded) -> Readiness {
             readiness = Readiness::Waiting;
         }
     }
-    let secrets_pending =
-        secrets.in_flight().next().is_some() || secrets.pending().next().is_some();
+    // One mesh's changing CAs must not delay the others at an egress.
+    let is_at_egress = refs.clusters.iter().any(|name| names::is_at_egress(name));
+    let secrets_pending = !is_at_egress
+        && (secrets.in_flight().next().is_some() || secrets.pending().next().is_some());
     if secrets_pending { Readiness::Waiting } else { readiness }
 }
 

@@ -808,6 +808,22 @@ fn egress_takes_a_bounded_part_of_the_cas_of_a_mesh() {
 }
 
 #[test]
+fn repeated_ciphers_add_nothing_to_an_egress() {
+    let egress = |count| {
+        let conf = json!({"tlsCiphers": vec!["ECDHE-ECDSA-AES128-GCM-SHA256"; count]});
+        let tls = policy("MeshTLS", "tls", json!({"rules": [{"default": conf}]}));
+        let spec =
+            json!({"match": {"port": 80}, "endpoints": [{"address": "192.0.2.1", "port": 80}]});
+        configure_zone_proxy(
+            Kind::ZoneEgress,
+            [tls, policy("MeshExternalService", "partner", spec)],
+        )
+        .config
+    };
+    assert_eq!(egress(100), egress(1));
+}
+
+#[test]
 fn ingress_does_not_forward_to_itself() {
     let config = configure_zone_proxy(Kind::ZoneIngress, [pod(1)]).config;
     let forwards_to = |address: &str| {

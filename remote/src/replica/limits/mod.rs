@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 use higuma_model::MAX_RESOURCE_BYTES;
 use higuma_rest::ApiError;
-use higuma_serve::Budget;
 use higuma_serve::axum::body::HttpBody as _;
 use higuma_serve::axum::extract::{Request, State};
 use higuma_serve::axum::http::StatusCode;
 use higuma_serve::axum::middleware::Next;
 use higuma_serve::axum::response::Response;
+use higuma_serve::{Budget, Turns};
 
 use crate::zone::Zone;
 pub(crate) use planning::{Job, PlanOwner, Turn};
@@ -36,6 +36,9 @@ const SMALL_BYTES: usize = 128 << 10;
 /// Bytes of request bodies, large ADS messages and unmatched subscriptions, for all clients.
 const MEMORY_BYTES: usize = 64 << 20;
 
+/// A proxy uses one stream. Those that it has replaced stay open until it closes them or their connections time out.
+const STREAMS_PER_PROXY: usize = 8;
+
 /// Minimum charge per request, which also limits the number of requests.
 const MIN_CHARGE: usize = 4 << 10;
 
@@ -46,6 +49,7 @@ const MAX_CHARGE: usize = 3 * MAX_RESOURCE_BYTES;
 pub(crate) struct Limits {
     unauthenticated: Budget,
     streams: Budget,
+    streams_by_proxy: Turns,
     memory: Budget,
     storage: storage::Ledger,
     pub(crate) planners: planning::Planners,
@@ -56,6 +60,7 @@ impl Limits {
         Self {
             unauthenticated: Budget::new(UNAUTHENTICATED_REQUESTS),
             streams: Budget::new(streams),
+            streams_by_proxy: Turns::new(STREAMS_PER_PROXY),
             memory: Budget::new(MEMORY_BYTES),
             storage: storage::Ledger::default(),
             planners: planning::Planners::new(),

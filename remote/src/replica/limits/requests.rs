@@ -18,10 +18,11 @@ use higuma_serve::axum::http::request::Parts;
 use higuma_xds::Session;
 use http_body_util::BodyExt as _;
 use prost::Message;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{Caller, SMALL_BYTES, out_of_memory};
+use super::{Caller, SMALL_BYTES, STREAMS_PER_PROXY, out_of_memory};
 use crate::replica::ads::PREFIX_BYTES;
 use crate::zone::Zone;
 
@@ -49,6 +50,7 @@ pub(crate) struct Requests {
     unmatched: usize,
     message_permit: Option<Permit>,
     subscription_permit: Option<Permit>,
+    proxy_permit: Option<OwnedSemaphorePermit>,
     _stream_permit: Option<Permit>,
 }
 
@@ -76,6 +78,7 @@ impl Requests {
             unmatched: 0,
             message_permit: None,
             subscription_permit: None,
+            proxy_permit: None,
         })
     }
 
@@ -140,6 +143,23 @@ impl Requests {
             self.unmatched = session.unmatched_bytes();
             self.subscription_permit = None;
             self.subscription_permit = self.charge(self.unmatched)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the session holds so many unmatched names that each request takes milliseconds.
+    pub(crate) fn has_large_subscriptions(&self) -> bool {
+        self.subscription_permit.is_some()
+    }
+
+    /// Counts the stream as one of an authenticated proxy's.
+    pub(crate) fn charge_proxy(&mut self, key: &Key) -> Result<(), Status> {
+        let owner = format!("{key} of {}", self.caller.client);
+        self.proxy_permit = self.zone.limits.streams_by_proxy.try_acquire(&owner);
+        if self.proxy_permit.is_none() {
+            return Err(Status::resource_exhausted(format!(
+                "{key} already has {STREAMS_PER_PROXY} ADS streams; close the earlier ones"
+            )));
         }
         Ok(())
     }

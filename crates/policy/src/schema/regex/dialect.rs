@@ -1,7 +1,10 @@
 //! Translates the syntax that RE2 and the `regex` crate both accept, but read differently.
 
+use regex_syntax::ast::parse::Parser;
+use regex_syntax::ast::{Ast, RepetitionKind, RepetitionRange};
+
 /// Returns a pattern that, with Unicode off, matches the same bytes in the `regex` crate as the valid `pattern` does in
-/// RE2. Returns `None` if it may fold the case of bytes beyond ASCII, or has a Unicode class.
+/// RE2. Returns `None` if it may fold the case of bytes beyond ASCII, has a Unicode class, or counts empty matches.
 pub(super) fn from_re2(pattern: &str) -> Option<String> {
     let mut translated = String::new();
     let mut has_high_bytes = false;
@@ -29,10 +32,36 @@ pub(super) fn from_re2(pattern: &str) -> Option<String> {
         }
     }
 
+    consumes_input(&Parser::new().parse(&translated).ok()?)?;
+
     let mut flags = pattern.split("(?").skip(1);
     let may_fold_case =
         flags.any(|flags| flags.trim_start_matches(['m', 's', 'U']).starts_with('i'));
     (!(has_high_bytes && may_fold_case)).then_some(translated)
+}
+
+/// Returns whether an expression can match any byte. Returns `None` if it has a counted repetition of one that cannot:
+/// RE2 expands that, but the `regex` crate keeps one copy.
+fn consumes_input(ast: &Ast) -> Option<bool> {
+    let any =
+        |parts: &[Ast]| parts.iter().try_fold(false, |any, part| Some(any | consumes_input(part)?));
+    match ast {
+        Ast::Empty(_) | Ast::Flags(_) | Ast::Assertion(_) => Some(false),
+        Ast::Group(group) => consumes_input(&group.ast),
+        Ast::Alternation(alternation) => any(&alternation.asts),
+        Ast::Concat(concat) => any(&concat.asts),
+        Ast::Repetition(repetition) => {
+            let consumes = consumes_input(&repetition.ast)?;
+            match repetition.op.kind {
+                RepetitionKind::Range(
+                    RepetitionRange::Exactly(0) | RepetitionRange::Bounded(_, 0),
+                ) => Some(false),
+                RepetitionKind::Range(_) if !consumes => None,
+                _ => Some(consumes),
+            }
+        }
+        _ => Some(true),
+    }
 }
 
 fn take_char(rest: &mut &str) -> Option<char> {
