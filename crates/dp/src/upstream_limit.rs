@@ -49,8 +49,7 @@ impl FileLimit {
         self.0 / 16
     }
 
-    /// Returns the size of the clusters that Envoy may load between two polls. It loads TLS contexts, which are the
-    /// slowest, at about 100 KB per second.
+    /// Returns the size of the clusters that Envoy may load between two polls. A higher limit leaves more time.
     fn max_part_bytes(self) -> u64 {
         self.0 / 2
     }

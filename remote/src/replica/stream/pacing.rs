@@ -46,7 +46,7 @@ impl ProxyStream {
         needs_all_clusters && self.session.is_loading()
     }
 
-    /// Returns whether the `next` plan has changes that only the proxy's own owners can make. Those are never deferred:
+    /// Returns whether the `next` plan has changes that only the proxy's own owners can make. Those bypass the pacer:
     /// clients learn of a new inbound at once, and a passthrough policy denies traffic.
     fn record_own_changes(&mut self, view: &View, next: &PlanState) -> bool {
         let version = |key: &Key| view.snapshot.get(key).map(|resource| resource.version);
