@@ -64,9 +64,13 @@ struct Usage {
 
 impl Usage {
     fn now() -> Self {
-        let cpu_time = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime));
-        Self { allocated: thread_metrics().allocated_bytes, cpu_time: cpu_time.unwrap_or_default() }
+        Self { allocated: thread_metrics().allocated_bytes, cpu_time: thread_cpu_time() }
     }
+}
+
+/// Returns the CPU time that the kernel has counted for this thread.
+pub fn thread_cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
 /// A call of [`Limits::run`] that is in progress.

@@ -1,6 +1,7 @@
 //! PUT and DELETE: admission, then one transaction.
 
 use axum::body::Body;
+use higuma_model::spec::loadable_certificate;
 use higuma_model::{
     Admission, AdmittedChange, CaRequest, CaSource, Document, Effect, ExpectedKey, Intent, Key,
     Origin, Principal, Rejection, RequestId, Role, Snapshot, Violation, check,
@@ -203,7 +204,13 @@ pub(crate) async fn provide_cas(api: &Api, admitted: &mut AdmittedChange) -> Res
                          other verifiers may not: use a CA with pathlen 1 or more"
                     ));
                 }
-                let (certificate, key) = (authority.certificate_pem(), authority.key_pem());
+                let Some(certificate) = loadable_certificate(authority.certificate_pem()) else {
+                    let field = format!("{field}.conf.cert");
+                    let reason =
+                        "invalid CA certificate: it must follow RFC 5280 and have at most 32 attributes in a name".to_owned();
+                    return Err(ApiError::invalid(Action::Put, vec![Violation { field, reason }]));
+                };
+                let key = authority.key_pem();
                 admitted.provide_ca(&mesh, &backend, certificate.as_bytes(), key.as_bytes());
                 continue;
             }

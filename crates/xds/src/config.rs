@@ -102,7 +102,7 @@ pub(crate) struct References {
     pub(crate) has_producer_timeouts: bool,
     /// For an HTTP listener, the size of the access logs in its plan.
     pub(crate) log_bytes: usize,
-    /// For a placeholder, the route or filter that the retained listener may subscribe to.
+    /// The routes or filters that a retained or draining version of this listener may subscribe to.
     pub(crate) standby: Vec<(ResourceType, NamedResource)>,
 }
 

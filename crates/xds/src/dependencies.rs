@@ -10,13 +10,14 @@ use crate::ProxyConfig;
 use crate::cache::Shared;
 use crate::config::{ResourceType, ResourceUpdate};
 use crate::envoy;
+use crate::moves::PermittedServers;
 use crate::patch::{self, Patched};
 use crate::plan::{
     self, Address, BoundOutbound, ClusterPlan, Discarded, HostnamePlan, InboundLayout, ProxyPlan,
     WholeProxy,
 };
 use crate::proxy::{Problem, Proxy, ProxyKind};
-use crate::world::{Endpoints, ServiceKey, SniRoute, World, lookup_key};
+use crate::world::{Endpoints, ServiceKey, SniRoute, Versions, World, lookup_key};
 
 /// The inputs of a configuration, other than the proxy and the policies that select it.
 #[derive(Debug, Clone, Default)]
@@ -41,6 +42,9 @@ pub struct PlanState {
     pub(crate) patched: Box<[Patched]>,
     /// See [`ProxyPlan::rejected`].
     pub(crate) rejected: BTreeSet<Arc<str>>,
+    pub(crate) external_services: Box<[PermittedServers]>,
+    /// See [`ProxyPlan::completed_versions`].
+    pub(crate) completed_versions: Option<Versions>,
     /// Whether the configuration has problems that an endpoint change may resolve, or endpoints that are charged.
     needs_replan: bool,
     has_direct_access: bool,
@@ -99,6 +103,8 @@ impl Dependencies {
             loop_addresses: plan.loop_addresses.as_slice().into(),
             patched: Box::default(),
             rejected: plan.rejected.clone(),
+            external_services: plan.external_services.as_slice().into(),
+            completed_versions: plan.completed_versions,
             exceeds_quota: plan.exceeds_quota,
             has_direct_access: !plan.direct_access.is_empty(),
             // The endpoints of the service that lost an SNI must not replace those of its holder.

@@ -17,6 +17,7 @@ mod envoy;
 mod footprint;
 mod impact;
 mod index;
+mod moves;
 mod names;
 mod patch;
 mod plan;
@@ -40,6 +41,7 @@ pub use higuma_policy::ANY_SERVICE;
 pub use higuma_policy::services::MeshService;
 pub use impact::{MeshImpact, ZoneChange};
 pub use index::ZoneIndex;
+pub use moves::ServiceMoves;
 pub use patch::PatchStatus;
 pub use plan::{InboundInspection, Inspection, OutboundInspection};
 pub use proxy::{HostPolicy, Identity, Impact, Problem, Proxy, ProxyKind};
@@ -84,14 +86,7 @@ pub fn configure_with(
     }
     if proxy.kind == ProxyKind::Egress {
         for (mesh, identity) in &mut identities {
-            if identity.ca_pem.len() > Identity::MAX_EGRESS_PEM_BYTES {
-                let message = format!(
-                    "an egress trusts only the first {} bytes of its CAs: use fewer MeshTrusts or MeshIdentities",
-                    Identity::MAX_EGRESS_PEM_BYTES
-                );
-                plan.problems
-                    .push(Problem::skipped(&higuma_model::Key::mesh_resource(mesh), message));
-            }
+            report_omitted_cas(world, mesh, identity, &mut plan);
             *identity = identity.for_egress();
         }
     }
@@ -100,4 +95,17 @@ pub fn configure_with(
     let mut dependencies = Dependencies::new(proxy, &plan);
     dependencies.state.patched = patched.into();
     ProxyConfig { config, problems: plan.problems, dependencies, listeners: plan.listeners }
+}
+
+/// Reports the resources of a mesh whose CAs do not fit in an egress.
+fn report_omitted_cas(world: &World, name: &str, identity: &Identity, plan: &mut plan::ProxyPlan) {
+    let Some(mesh) = world.mesh(name) else { return };
+    let excess = identity.ca_pem.len().saturating_sub(Identity::MAX_EGRESS_PEM_BYTES);
+    for key in mesh.sources_of_last_cas(name, world.zone(), excess) {
+        let message = format!(
+            "an egress trusts only the first {} bytes of a mesh's CAs: use fewer MeshTrusts or MeshIdentities",
+            Identity::MAX_EGRESS_PEM_BYTES
+        );
+        plan.report(Problem::skipped(&key, message));
+    }
 }

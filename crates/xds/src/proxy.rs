@@ -11,7 +11,7 @@ use higuma_model::{Capabilities, Capability, Key, Kind, Loopback};
 
 use crate::patch::PatchStatus;
 use crate::rejected::RejectedServices;
-use crate::{PlanState, Reduction, Session};
+use crate::{PlanState, Reduction, ServiceMoves, Session};
 
 /// A proxy: the key of its resource, and the zone that serves it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +35,7 @@ pub struct Proxy {
     pub max_connections: Option<u32>,
     pub patches: PatchStatus,
     pub rejected: RejectedServices,
+    pub moves: ServiceMoves,
     pub host: HostPolicy,
     pub reduction: Option<Reduction>,
 }
@@ -90,6 +91,7 @@ impl Proxy {
             max_connections: None,
             patches: PatchStatus::default(),
             rejected: RejectedServices::default(),
+            moves: ServiceMoves::default(),
             host: HostPolicy::UNRESTRICTED,
             reduction: None,
         }

@@ -219,19 +219,31 @@ pub(crate) async fn rotate(store: &Store, zone: &str) -> Result<Vec<String>, Rec
     apply_all(store, Goal::Rotate(zone)).await
 }
 
-/// Returns the meshes in which a CA was issued.
+/// Returns the meshes in which a CA was issued. A failing root does not block the others.
 async fn apply_all(store: &Store, goal: Goal<'_>) -> Result<Vec<String>, ReconcileError> {
-    let (state, mut meshes) = (store.snapshot(), Vec::new());
-    if state.cluster_version() >= ClusterVersion::ZONE_CAS {
-        let roots = roots(&Input::new(&state));
-        for root in roots {
-            if apply(store, &root, goal).await? {
-                meshes.push(root.mesh);
+    let state = store.snapshot();
+    if state.cluster_version() < ClusterVersion::ZONE_CAS {
+        return Ok(Vec::new());
+    }
+
+    let roots = roots(&Input::new(&state));
+    let mut meshes = Vec::new();
+    let mut first_error = None;
+    for root in roots {
+        match apply(store, &root, goal).await {
+            Ok(true) => meshes.push(root.mesh),
+            Ok(false) => {}
+            Err(
+                error @ (ReconcileError::Issue(_) | ReconcileError::Write(WriteError::Rejected(_))),
+            ) => {
+                first_error.get_or_insert(error);
             }
+            // The store is unavailable for the other roots too.
+            Err(error) => return Err(error),
         }
     }
     meshes.dedup();
-    Ok(meshes)
+    first_error.map_or(Ok(meshes), Err)
 }
 
 /// Returns the meshes whose root key `zone` is known to have received. A revocation list cannot

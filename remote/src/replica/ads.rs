@@ -68,8 +68,12 @@ fn responses(
     let metrics = zone.metrics.clone();
     // The client may wait for the response headers, so read its first request inside the response
     // stream.
-    let opening =
-        stream::once(Box::pin(async move { ProxyStream::open(zone, inbound?, auth).await }));
+    let opening = stream::once(Box::pin(async move {
+        let inbound = inbound?;
+        let payer = inbound.caller().payer();
+        let open = Box::pin(ProxyStream::open(zone.clone(), inbound, auth));
+        zone.limits.throttle.run(payer, open).await
+    }));
     let responses = opening.flat_map(move |opened| match opened {
         // Boxed, because the future would otherwise hold two copies.
         Ok(proxy) => stream::unfold(Box::new(proxy), |mut proxy| async move {

@@ -161,6 +161,8 @@ const MAX_LEAVING: usize = 4096;
 
 /// Maximum retained reports, several times the proxies of a large zone.
 const MAX_REPORTS: usize = 16_384;
+/// This many inbounds take about 3 KiB, and count as a further report.
+const INBOUNDS_PER_REPORT: usize = 32;
 
 /// The last report of each agent. Kept independently of streams, because a report may precede the
 /// first stream and Envoy may reconnect.
@@ -277,7 +279,8 @@ impl ConnectedProxies {
             if result.is_err() {
                 return false;
             }
-            self.reports().insert(caller, instance, report.clone());
+            let weight = 1 + report.len() / INBOUNDS_PER_REPORT;
+            self.reports().insert(caller, instance, report.clone(), weight);
             proxies
                 .get_mut(caller.key())
                 .is_some_and(|proxy| !proxy.leaving && proxy.set_report(report))
@@ -294,7 +297,7 @@ impl ConnectedProxies {
             if proxies.get(key).is_some_and(|proxy| !proxy.verified.is_covered_by(caller)) {
                 return false;
             }
-            self.leaving().insert(caller, instance, ());
+            self.leaving().insert(caller, instance, (), 1);
             is_connected = proxies.get(key).is_some_and(|proxy| *proxy.instance == *instance);
             if !is_connected {
                 return false;

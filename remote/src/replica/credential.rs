@@ -212,8 +212,8 @@ fn trust(
     let others = others.filter(|trust| {
         !snapshot.identities(mesh).is_own_trust_domain(mesh, zone, &trust.trust_domain)
     });
-    let cas =
-        own(ca_certificate_key).chain(others.map(|trust| trust.anchors().into_bytes().into()));
+    let anchors = others.filter_map(|trust| trust.anchors());
+    let cas = own(ca_certificate_key).chain(anchors.map(|pem| pem.into_bytes().into()));
     (concat_pems(cas.collect()), concat_pems(own(ca_revocations_key).collect()))
 }
 

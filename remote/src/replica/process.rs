@@ -1,11 +1,11 @@
 //! A proxy's process. Its random ID distinguishes it from others that share its credential, so the ID is never published.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use higuma_model::Key;
 use higuma_model::spec::Presence;
-use higuma_tokens::VerifiedCredential;
 use sha2::{Digest as _, Sha256};
 
 use crate::replica::authn::Principal;
@@ -27,7 +27,9 @@ pub(super) fn owns(instance: &str, presence: &Presence) -> bool {
 /// sender's credential covers.
 #[derive(Debug)]
 pub(super) struct Messages<T> {
+    /// The limit of the entries' total weight.
     capacity: usize,
+    weight: usize,
     sequence: u64,
     entries: BTreeMap<(Key, Arc<str>), Entry<T>>,
 }
@@ -35,26 +37,44 @@ pub(super) struct Messages<T> {
 #[derive(Debug)]
 struct Entry<T> {
     sequence: u64,
+    weight: usize,
     sender: Principal,
     message: T,
 }
 
+/// Who is charged for a message.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Sender<'a> {
+    Namespace(&'a str),
+    Credential(&'a str),
+    Anonymous,
+}
+
 impl<T> Entry<T> {
-    fn credential(&self) -> Option<&str> {
-        self.sender.credential().map(VerifiedCredential::id)
+    fn sender(&self) -> Sender<'_> {
+        match (self.sender.pod(), self.sender.credential()) {
+            (Some(pod), _) => Sender::Namespace(pod.namespace()),
+            (None, Some(credential)) => Sender::Credential(credential.id()),
+            (None, None) => Sender::Anonymous,
+        }
     }
 }
 
 impl<T> Messages<T> {
     pub(super) fn new(capacity: usize) -> Self {
-        Self { capacity, sequence: 0, entries: BTreeMap::new() }
+        Self { capacity, weight: 0, sequence: 0, entries: BTreeMap::new() }
     }
 
-    pub(super) fn insert(&mut self, sender: &Principal, instance: &str, message: T) {
+    /// Adds a message that counts as `weight` small ones.
+    pub(super) fn insert(&mut self, sender: &Principal, instance: &str, message: T, weight: usize) {
         self.sequence += 1;
-        let entry = Entry { sequence: self.sequence, sender: sender.clone(), message };
-        self.entries.insert((sender.key().clone(), instance.into()), entry);
-        if self.entries.len() > self.capacity {
+        self.weight += weight;
+        let entry = Entry { sequence: self.sequence, weight, sender: sender.clone(), message };
+        if let Some(replaced) = self.entries.insert((sender.key().clone(), instance.into()), entry)
+        {
+            self.weight -= replaced.weight;
+        }
+        while self.weight > self.capacity {
             self.evict();
         }
     }
@@ -68,18 +88,23 @@ impl<T> Messages<T> {
         proxy.is_covered_by(&entry.sender).then_some((&entry.sender, &entry.message))
     }
 
-    /// Drops the older half of the messages of the credential that has the most, so a flood evicts only its sender's.
+    /// Drops the older half of the messages of the sender that has the most, so a flood evicts only its own.
     fn evict(&mut self) {
-        let mut by_credential = BTreeMap::<_, Vec<u64>>::new();
+        let mut by_sender = BTreeMap::<_, Vec<_>>::new();
         for entry in self.entries.values() {
-            by_credential.entry(entry.credential()).or_default().push(entry.sequence);
+            by_sender.entry(entry.sender()).or_default().push(entry);
         }
-        by_credential.values_mut().for_each(|sequences| sequences.sort_unstable());
-        let largest =
-            by_credential.into_values().max_by_key(|all| (all.len(), std::cmp::Reverse(all[0])));
-        let mut evicted = largest.unwrap_or_default();
+        let largest = by_sender.into_values().max_by_key(|entries| {
+            let weight: usize = entries.iter().map(|entry| entry.weight).sum();
+            let oldest = entries.iter().map(|entry| entry.sequence).min();
+            (weight, Reverse(oldest))
+        });
+
+        let mut evicted = Vec::from_iter(largest.iter().flatten().map(|entry| entry.sequence));
+        evicted.sort_unstable();
         evicted.truncate(evicted.len().div_ceil(2));
         self.entries.retain(|_, entry| evicted.binary_search(&entry.sequence).is_err());
+        self.weight = self.entries.values().map(|entry| entry.weight).sum();
     }
 }
 
@@ -95,10 +120,10 @@ mod tests {
         let pay = VerifiedProxy::for_test(pay, Some("pay"));
         let web = Principal::for_test(pay.key().clone(), Some("web"));
         let mut messages = Messages::new(8);
-        messages.insert(pay.principal(), "own", ());
+        messages.insert(pay.principal(), "own", (), 1);
         for instance in 0..100 {
-            messages.insert(&web, &instance.to_string(), ());
-            assert!(messages.entries.len() <= 8);
+            messages.insert(&web, &instance.to_string(), (), 3);
+            assert!(messages.entries.len() <= 3);
         }
         assert!(messages.get(&pay, &"own".into()).is_some());
         assert!(messages.get(&pay, &"99".into()).is_none());

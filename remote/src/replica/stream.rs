@@ -20,7 +20,9 @@ use higuma_kds::inbox::Skipped;
 use higuma_meter::Limits;
 use higuma_model::{Key, Kind, Rejection};
 use higuma_serve::run_blocking;
-use higuma_xds::{Dependencies, Footprint, PlanState, Proxy, Session, Versions, unwritable_log};
+use higuma_xds::{
+    Dependencies, Footprint, PlanState, Proxy, ProxyKind, Session, Versions, unwritable_log,
+};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
@@ -32,6 +34,7 @@ use crate::replica::credential::Credential;
 use crate::replica::fanout::{Interest, Mailbox, Work, interest};
 use crate::replica::handshake::{MAX_LOG_PATH_BYTES, admit, describe, parse_node};
 use crate::replica::limits::{Job, Requests};
+use crate::replica::pods;
 use crate::replica::verified::{VerifiedProxy, VerifyError};
 use crate::view::View;
 use crate::zone::{PARTITIONED, Zone, now, random};
@@ -255,6 +258,12 @@ impl ProxyStream {
                     if let Err(status) = self.reauthenticate() {
                         return Some(Err(status));
                     }
+                    // A superseded stream gets no plans, which would notice that its pod is gone.
+                    if !self.connection.is_current()
+                        && let Err(status) = run_blocking(|| pods::check_current(&self.zone, self.verified.principal()))
+                    {
+                        return Some(Err(status));
+                    }
                     if let Err(status) = self.renew() {
                         return Some(Err(status));
                     }
@@ -293,7 +302,7 @@ impl ProxyStream {
         &mut self,
         request: DeltaDiscoveryRequest,
     ) -> Result<(), Status> {
-        if self.inbound.has_large_subscriptions() {
+        if self.inbound.is_expensive(&request) {
             let _turn = self.zone.limits.planners.turn(Job::Update, self.plan_owner()).await;
             run_blocking(|| self.handle_request(&request))?;
         } else {
@@ -422,6 +431,7 @@ impl ProxyStream {
         if self.start_deferral(&view, &configured.dependencies.state) {
             self.needs_plan = needed_plan;
             self.defer(&view.world, configured);
+            self.track_moves();
             return Ok(());
         }
         self.urgent_deadline = None;
@@ -464,8 +474,18 @@ impl ProxyStream {
         }
     }
 
+    /// Replans an egress once it has the new servers of an external service.
+    fn track_moves(&mut self) {
+        if self.proxy.kind == ProxyKind::Egress
+            && self.proxy.moves.update(&self.plan, self.deferred.as_deref(), &self.session)
+        {
+            self.mailbox.plan();
+        }
+    }
+
     /// Publishes the proxy's acknowledged version and faults.
     fn record_acks(&mut self) {
+        self.track_moves();
         if self.needs_plan || self.proxy.update(&self.plan, &self.session) {
             self.needs_plan = true;
             return self.mailbox.plan();
@@ -482,7 +502,11 @@ impl ProxyStream {
         let nacks = self.session.nacks();
         self.agent.set_delivery(self.session.is_current(), &nacks, &self.faults);
 
-        if self.session.is_current() || self.session.acked_version() != self.applied {
+        let acked = match self.proxy.kind {
+            ProxyKind::Egress => self.proxy.moves.applied_versions(),
+            ProxyKind::Sidecar | ProxyKind::Ingress => self.session.acked_version(),
+        };
+        if self.session.is_current() || acked != self.applied {
             self.unconfirmed_ticks = 0;
         }
         let faults = if nacks.is_empty() && self.unconfirmed_ticks > 1 {
@@ -497,7 +521,7 @@ impl ProxyStream {
         let (key, stream) = (&self.proxy.key, self.connection.stream());
         // A version is not in effect until each of its patches has been tried.
         if self.proxy.patches.is_settled(&self.plan) {
-            self.applied = self.session.acked_version();
+            self.applied = acked;
         }
         self.zone.acks.record(key, stream, self.applied, &faults, &self.skipped);
     }

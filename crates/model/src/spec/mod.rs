@@ -25,7 +25,7 @@ pub use dataplane::{
 };
 pub use egress::{EGRESS_IDENTITY, EgressNetworking, ZoneEgress};
 pub use higuma_policy::identity::{
-    Identities, MeshTrust, VERIFIED_ACCOUNT_LABEL, VERIFIED_WORKLOAD_LABEL,
+    Identities, MeshTrust, VERIFIED_ACCOUNT_LABEL, VERIFIED_WORKLOAD_LABEL, loadable_certificate,
 };
 pub use ingress::{AvailableService, IngressNetworking, ZoneIngress};
 pub use insight::{

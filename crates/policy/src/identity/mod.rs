@@ -1,5 +1,6 @@
 //! MeshIdentity and MeshTrust: SPIFFE IDs for workloads, and the CAs behind them.
 
+mod certificate;
 mod trust;
 
 use std::cmp::Reverse;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+pub use certificate::loadable_certificate;
 pub use trust::MeshTrust;
 
 use crate::kind::{Conf, SpecSource, Usage};

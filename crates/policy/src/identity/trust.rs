@@ -1,12 +1,11 @@
 //! MeshTrust: the CAs of another SPIFFE trust domain.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use x509_parser::asn1_rs::{Any, FromDer as _};
 use x509_parser::pem::Pem;
 
+use super::certificate::loadable_pem;
 use crate::kind::{Conf, Usage};
 use crate::violation::Field;
 
@@ -59,7 +58,7 @@ struct PemText {
 impl Conf for MeshTrust {
     fn validate(&self, _: Usage, at: &Field<'_>) {
         for (at, bundle) in at.each("caBundles", &self.ca_bundles) {
-            let reason = "must be CA certificates in PEM, without name constraints";
+            let reason = "must be CA certificates in PEM, without name constraints, that follow RFC 5280 and have at most 32 attributes in a name";
             at.ensure(self.constrain(bundle).is_some(), "pem.value", reason);
         }
     }
@@ -67,19 +66,16 @@ impl Conf for MeshTrust {
 
 impl MeshTrust {
     /// Returns the CAs as PEM trust anchors that are valid only for URIs in the trust domain. Otherwise
-    /// they could issue the identities and tags of the mesh's own proxies.
-    pub fn anchors(&self) -> String {
-        self.ca_bundles.iter().filter_map(|bundle| self.constrain(bundle)).collect()
+    /// they could issue the identities and tags of the mesh's own proxies. Returns `None` if any CA is invalid.
+    pub fn anchors(&self) -> Option<String> {
+        self.ca_bundles.iter().map(|bundle| self.constrain(bundle)).collect()
     }
 
     fn constrain(&self, bundle: &Bundle) -> Option<String> {
         let anchor = |pem: Pem| {
             let certificate = pem.parse_x509().ok()?;
             (certificate.is_ca() && certificate.name_constraints().ok()?.is_none()).then_some(())?;
-            let base64 = STANDARD.encode(add_constraint(&pem.contents, &self.trust_domain)?);
-            let lines = base64.as_bytes().chunks(64).map(String::from_utf8_lossy);
-            let lines = lines.collect::<Vec<_>>().join("\n");
-            Some(format!("-----BEGIN CERTIFICATE-----\n{lines}\n-----END CERTIFICATE-----\n"))
+            loadable_pem(&add_constraint(&pem.contents, &self.trust_domain)?)
         };
         let all = Pem::iter_from_buffer(bundle.pem.value.as_bytes()).map(|pem| anchor(pem.ok()?));
         all.collect::<Option<String>>().filter(|anchors| !anchors.is_empty())

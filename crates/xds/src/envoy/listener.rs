@@ -171,6 +171,9 @@ fn by_sni(
     }));
     listener.listener_filters = vec![tls_inspector()];
     listener.filter_chains.extend(chains.iter().map(|chain| terminating(chain, &mut refs)));
+    for chain in chains.iter().filter(|chain| matches!(chain.handler, Handler::Tcp { .. })) {
+        refs.standby.push((ResourceType::Route, chain.routes.encoded(route::encode)));
+    }
     listener.filter_chain_matcher = Some(matcher::egress(chains, matcher::ingress(name, clusters)));
     Encoded::new(listener, refs)
 }
@@ -197,4 +200,11 @@ fn terminating(plan: &EgressChain, refs: &mut References) -> pb::FilterChain {
         metadata,
         ..Default::default()
     }
+}
+
+/// Returns the bytes that a chain and its matchers add to the listener of an egress.
+pub(crate) fn egress_chain_size(plan: &EgressChain) -> usize {
+    let chain = terminating(plan, &mut References::default());
+    let matcher = matcher::egress(std::slice::from_ref(plan), Default::default());
+    chain.encoded_len() + matcher.encoded_len()
 }

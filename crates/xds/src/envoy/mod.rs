@@ -31,6 +31,7 @@ mod tracing;
 pub use access_log::unwritable_log;
 pub use bootstrap::{BootstrapRequest, bootstrap};
 
+pub(crate) use listener::egress_chain_size;
 pub(crate) use message::pack;
 
 use std::sync::Arc;
@@ -72,19 +73,12 @@ pub fn secrets(mesh: &str, identity: &Identity) -> Vec<NamedResource> {
     Vec::from_iter(tls::secrets(mesh, identity))
 }
 
-/// Encodes a cluster and, if it carries HTTP, its route table.
-pub(crate) fn cluster_and_routes(
-    cluster: &Shared<ClusterPlan>,
-    routes: Option<&Shared<RouteTable>>,
-) -> Vec<Arc<Encoded>> {
-    let mut resources = vec![cluster.encoded(cluster::encode).1];
-    resources.extend(routes.map(|routes| routes.encoded(route::encode).1));
-    resources
+pub(crate) fn routes(plan: &Shared<RouteTable>) -> Arc<Encoded> {
+    plan.encoded(route::encode).1
 }
 
-/// Returns the encoded size of a cluster in bytes.
-pub(crate) fn cluster_size(cluster: &Shared<ClusterPlan>) -> usize {
-    cluster.encoded(cluster::encode).1.size()
+pub(crate) fn cluster(plan: &Shared<ClusterPlan>) -> Arc<Encoded> {
+    plan.encoded(cluster::encode).1
 }
 
 /// Encodes the resources of one outbound.

@@ -5,7 +5,7 @@ use envoy_types::pb::envoy::config::rbac::v3::principal::{Authenticated, Identif
 use envoy_types::pb::envoy::r#type::matcher::v3::StringMatcher;
 use higuma_model::spec::{SERVICE_TAG, Tags};
 use higuma_policy::kinds::MESH_TRAFFIC_PERMISSION;
-use higuma_policy::plan::{Client, ClientSet};
+use higuma_policy::plan::{Access, Client, ClientSet};
 
 use super::message::{exact, prefix, regex};
 use crate::names;
@@ -26,12 +26,29 @@ pub(super) struct RbacRules {
     pub(super) shadow: Option<pb::Rbac>,
 }
 
-pub(super) fn build_rules(
-    Authorization { mesh, access, trust_domains }: &Authorization,
-) -> RbacRules {
-    let clients = |groups: Vec<ClientSet<'_>>| -> Vec<pb::Principal> {
-        groups.into_iter().map(|clients| clients_principal(mesh, &clients)).collect()
+pub(super) fn build_rules(authorization: &Authorization) -> RbacRules {
+    let Authorization { mesh, access, previous_access, .. } = authorization;
+    let name = access.legacy.as_ref().map_or(MESH_TRAFFIC_PERMISSION.name, |policy| &policy.name);
+
+    let mut callers = permitted(authorization, access);
+    for previous in previous_access {
+        callers = intersection(callers, permitted(authorization, previous));
+    }
+    let rules = if callers.is_empty() {
+        deny_all()
+    } else {
+        policy(pb::rbac::Action::Allow, name, callers)
     };
+
+    let shadow_denied = principals(mesh, &access.shadow_denied());
+    let shadow =
+        (!shadow_denied.is_empty()).then(|| policy(pb::rbac::Action::Deny, name, shadow_denied));
+    RbacRules { rules, shadow }
+}
+
+/// Returns the principals of which a caller must match one to have `access`.
+fn permitted(authorization: &Authorization, access: &Access) -> Vec<pb::Principal> {
+    let Authorization { mesh, trust_domains, .. } = authorization;
     // A caller from another trust domain is allowed only by its SPIFFE ID.
     let allow = |set: ClientSet<'_>| match set.include {
         Client::Any | Client::Tagged(_) if !trust_domains.is_empty() => {
@@ -39,20 +56,20 @@ pub(super) fn build_rules(
         }
         _ => clients_principal(mesh, &set),
     };
-    let allowed: Vec<_> = access.allowed().into_iter().map(allow).collect();
-    let denied = clients(access.denied());
-    let name = access.legacy.as_ref().map_or(MESH_TRAFFIC_PERMISSION.name, |policy| &policy.name);
-    let rules = match (allowed.is_empty(), denied.is_empty()) {
-        (true, _) => deny_all(),
-        (false, true) => policy(pb::rbac::Action::Allow, name, allowed),
-        (false, false) => {
-            policy(pb::rbac::Action::Allow, name, vec![both(any_of(allowed), not(any_of(denied)))])
-        }
-    };
-    let shadow_denied = clients(access.shadow_denied());
-    let shadow =
-        (!shadow_denied.is_empty()).then(|| policy(pb::rbac::Action::Deny, name, shadow_denied));
-    RbacRules { rules, shadow }
+    let allowed = access.allowed().into_iter().map(allow).collect();
+    let denied = principals(mesh, &access.denied());
+    if denied.is_empty() { allowed } else { intersection(allowed, vec![not(any_of(denied))]) }
+}
+
+fn intersection(first: Vec<pb::Principal>, second: Vec<pb::Principal>) -> Vec<pb::Principal> {
+    if first.is_empty() || second.is_empty() {
+        return Vec::new();
+    }
+    vec![both(any_of(first), any_of(second))]
+}
+
+fn principals(mesh: &str, sets: &[ClientSet<'_>]) -> Vec<pb::Principal> {
+    sets.iter().map(|clients| clients_principal(mesh, clients)).collect()
 }
 
 /// Builds rules with a single policy, because a map with several has no deterministic encoding.

@@ -24,12 +24,13 @@ use higuma_policy::{
 use super::costs::CLUSTER_BYTES;
 use super::inbound::{route_to, routes};
 use super::{
-    Authorization, ClusterPlan, Direction, Discovery, EgressChain, FilterKind, FilterPlan, Handler,
-    HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan, RouteTable, WholeProxy, health_check_keys,
-    policy_key,
+    Address, Authorization, ClusterPlan, Direction, Discovery, EgressChain, FilterKind, FilterPlan,
+    Handler, HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan, RouteTable, WholeProxy,
+    health_check_keys, policy_key,
 };
 use crate::cache::Shared;
-use crate::proxy::{Problem, Proxy};
+use crate::moves::PermittedServers;
+use crate::proxy::{Identity, Problem, Proxy};
 use crate::world::{Fallback, MeshWorld, Preference, RouteBudget, Service, World};
 use crate::{envoy, names};
 
@@ -54,6 +55,11 @@ const CHECKED_CLUSTER_WEIGHT: u64 = 512;
 /// What each merged value of a `to` item is charged as, and each byte of other policies and of certificates.
 const STEP_BYTES: u64 = 1 << 10;
 const EXPANSION: u64 = 8;
+
+/// What each byte that a mesh adds to the listener is charged as. Envoy reads all of it at each change.
+const LISTENER_WEIGHT: u64 = 64;
+/// The filter chains of all meshes: half of the agent's largest message.
+const MAX_LISTENER_BYTES: u64 = 32 << 20;
 
 /// About half a second, for which all other meshes wait.
 const SELECTION_STEPS: Steps = Steps(16 << 20);
@@ -125,6 +131,29 @@ struct OutboundSettings {
     health_checks: Vec<Key>,
 }
 
+/// The resources of one subset of an external service. Envoy confirms a configuration only if it has all or none.
+struct External {
+    key: Key,
+    cluster: Shared<ClusterPlan>,
+    chain: EgressChain,
+    chain_bytes: u64,
+}
+
+/// What one mesh adds to the listener.
+#[derive(Default)]
+struct ListenerShare {
+    bytes: u64,
+    /// With the CAs of each chain, but without the previous permissions of moving services, which must not displace a service.
+    charged_bytes: u64,
+    /// The most important first.
+    chains: Vec<ChainSize>,
+}
+
+struct ChainSize {
+    sni: Arc<str>,
+    bytes: u64,
+}
+
 /// The state of an egress's plan while the meshes are added.
 struct Egress<'a> {
     world: &'a World,
@@ -132,13 +161,14 @@ struct Egress<'a> {
     plan: ProxyPlan,
     /// Both by SNI.
     passthrough: BTreeMap<Arc<str>, Option<Fallback>>,
-    chains: BTreeMap<Arc<str>, EgressChain>,
+    externals: BTreeMap<Arc<str>, External>,
     /// The original spelling of each chain's SNI. Envoy ignores case.
     spellings: BTreeMap<Arc<str>, String>,
     /// The memory that the external services of each mesh take so far.
     bytes_by_mesh: BTreeMap<Arc<str>, u64>,
     /// The same for their health checks, which must not displace a service.
     check_bytes_by_mesh: BTreeMap<Arc<str>, u64>,
+    listener_shares: BTreeMap<Arc<str>, ListenerShare>,
 }
 
 /// Plans a zone egress. It serves every mesh with mTLS, so that a mesh can start or stop using it at once.
@@ -155,10 +185,11 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
         proxy,
         plan,
         passthrough: BTreeMap::new(),
-        chains: BTreeMap::new(),
+        externals: BTreeMap::new(),
         spellings: BTreeMap::new(),
         bytes_by_mesh: BTreeMap::new(),
         check_bytes_by_mesh: BTreeMap::new(),
+        listener_shares: BTreeMap::new(),
     };
     for (name, mesh) in world.meshes().filter(|(_, mesh)| mesh.mtls.takes_tls) {
         // Only policies for the whole mesh select a proxy without a name, labels or inbounds.
@@ -214,14 +245,100 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
             egress.plan.report(Problem::new(&Key::mesh_resource(name), message));
         }
     }
-    let Egress { mut plan, passthrough, chains, .. } = egress;
-    let handler = Handler::Sni(passthrough.into_iter().collect(), chains.into_values().collect());
-    plan.listeners.push(Shared::new(ListenerPlan::new(Direction::Inbound, own.address, handler)));
-    plan.skip_unwritable_health_logs(world, proxy);
-    plan
+    egress.trim_listener();
+    egress.into_plan(own.address)
+}
+
+impl External {
+    /// Allows only the callers that have the `previous` access as well.
+    fn restrict_to(&mut self, previous: Vec<Arc<Access>>) {
+        self.chain.mtls.previous_access = previous;
+        let authorization = self.chain.mtls.clone();
+        let routes = RouteTable::clone(&self.chain.routes);
+        self.chain.routes =
+            Shared::new(RouteTable { authorization: Some(authorization.clone()), ..routes });
+        if let Handler::Tcp { rbac: Some(rbac), .. } = &mut self.chain.handler {
+            let kind = FilterKind::Rbac(authorization);
+            *rbac = Shared::new(FilterPlan { kind, ..FilterPlan::clone(rbac) });
+            self.chain_bytes = envoy::egress_chain_size(&self.chain) as u64;
+        }
+    }
 }
 
 impl Egress<'_> {
+    fn into_plan(self, address: Address) -> ProxyPlan {
+        let Self { world, proxy, mut plan, passthrough, externals, .. } = self;
+        let mut chains = Vec::new();
+        for External { cluster, chain, .. } in externals.into_values() {
+            let is_restricted = !chain.mtls.previous_access.is_empty();
+            if is_restricted {
+                plan.completed_versions = Some(proxy.moves.acked_versions());
+            }
+            let access = chain.mtls.access.clone();
+            plan.external_services.push(PermittedServers {
+                cluster: cluster.clone(),
+                access,
+                is_restricted,
+            });
+            plan.clusters.push(cluster);
+            if matches!(chain.handler, Handler::Http(_)) {
+                plan.routes.push(chain.routes.clone());
+            }
+            plan.identities.insert(chain.mtls.mesh.clone());
+            chains.push(chain);
+        }
+
+        let handler = Handler::Sni(passthrough.into_iter().collect(), chains);
+        plan.listeners.push(Shared::new(ListenerPlan::new(Direction::Inbound, address, handler)));
+        plan.skip_unwritable_health_logs(world, proxy);
+        plan
+    }
+
+    /// Charges a chain to its mesh, and returns its size in bytes. Reports `resource` if it does not fit.
+    fn charge_chain(
+        &mut self,
+        mesh: &MeshWorld,
+        resource: &Key,
+        chain: &EgressChain,
+    ) -> Option<u64> {
+        // Envoy loads the CAs again for each chain.
+        let ca_bytes = mesh.additional_ca_bytes().min(Identity::MAX_EGRESS_PEM_BYTES) as u64;
+        let mesh = &chain.mtls.mesh;
+        let limit = self.limit(mesh) / LISTENER_WEIGHT;
+        let bytes = envoy::egress_chain_size(chain) as u64;
+        let share = self.listener_shares.entry(mesh.clone()).or_default();
+        if share.charged_bytes + bytes + ca_bytes <= limit {
+            share.charged_bytes += bytes + ca_bytes;
+            return Some(bytes);
+        }
+
+        let message = format!(
+            "is skipped at the egress, where mesh {mesh} would take more than {limit} bytes of the listener: use \
+             smaller permissions for TCP services and fewer MeshTrusts, or else {}",
+            quota_remedy(QuotaScope::Mesh, mesh, Metric::ProxyMemory)
+        );
+        self.plan.report(Problem::skipped(resource, message));
+        None
+    }
+
+    /// Removes chains of the largest meshes until the listener fits.
+    fn trim_listener(&mut self) {
+        let mut total: u64 = self.listener_shares.values().map(|share| share.bytes).sum();
+        while total > MAX_LISTENER_BYTES
+            && let Some(largest) = self.listener_shares.values_mut().max_by_key(|share| share.bytes)
+            && let Some(chain) = largest.chains.pop()
+        {
+            largest.bytes -= chain.bytes;
+            total -= chain.bytes;
+            let Some(external) = self.externals.remove(&chain.sni) else { continue };
+            let message = format!(
+                "is skipped at the egress, whose listener would exceed {MAX_LISTENER_BYTES} bytes, because no mesh \
+                 takes more of it: use smaller permissions for TCP services and fewer MeshTrusts"
+            );
+            self.plan.report(Problem::skipped(&external.key, message));
+        }
+    }
+
     fn report_skipped(&mut self, name: &str, mesh: &MeshWorld, steps: &SelectionSteps) {
         let message =
             "may not apply at the egress, because its mesh has too many outbound policies";
@@ -267,7 +384,7 @@ impl Egress<'_> {
         if *other != spelling {
             let message = format!("gets no traffic: {spelling} and {other} differ only in case");
             self.plan.report(Problem::new(server, message));
-            self.chains.remove(&sni);
+            self.externals.remove(&sni);
         }
         None
     }
@@ -288,7 +405,7 @@ impl Egress<'_> {
 
         let rate_bytes = per_second(HEALTH_CHECK_BYTES, check.interval.min(check.idle_interval));
         let bytes = address_count(&cluster) * rate_bytes.max(CHECK_CONNECTION_BYTES)
-            + envoy::cluster_size(&checked) as u64 * CHECKED_CLUSTER_WEIGHT;
+            + envoy::cluster(&checked).size() as u64 * CHECKED_CLUSTER_WEIGHT;
         let limit = self.limit(mesh);
         let used = self.check_bytes_by_mesh.entry(mesh.clone()).or_default();
         if *used + bytes <= limit {
@@ -402,19 +519,18 @@ impl Egress<'_> {
         }
 
         let (stat_prefix, connection) = (Arc::<str>::from(&*cluster.stat_name), inbound.connection);
-        let mut route_table = None;
+        let route_table = self.world.cache().routes.intern(&RouteTable {
+            name: name.clone(),
+            host: stat_prefix.clone(),
+            routes: routes(&route_to(name.clone()), &inbound, true),
+            limits: std::mem::take(&mut inbound.request_limits),
+            authorization: Some(mtls.clone()),
+            rewrites_host: true,
+            add_to_requests: None,
+            remove_from_requests: PRIVATE_HEADERS,
+            remove_from_responses: &[UNDELIVERED_HEADER],
+        });
         let handler = if protocol.is_http() {
-            route_table = Some(self.world.cache().routes.intern(&RouteTable {
-                name: name.clone(),
-                host: stat_prefix.clone(),
-                routes: routes(&route_to(name.clone()), &inbound, true),
-                limits: std::mem::take(&mut inbound.request_limits),
-                authorization: Some(mtls.clone()),
-                rewrites_host: true,
-                add_to_requests: None,
-                remove_from_requests: PRIVATE_HEADERS,
-                remove_from_responses: &[UNDELIVERED_HEADER],
-            }));
             let default_host = names::short(&service.name);
             Handler::Http(HttpPlan {
                 route: name.clone(),
@@ -447,26 +563,46 @@ impl Egress<'_> {
             );
             self.plan.report(Problem::new(&first.key, message));
         }
-        let cluster = self.charge_health_check(mesh_name, cluster, &outbound.health_checks);
 
-        let encode = || envoy::cluster_and_routes(&cluster, route_table.as_ref());
-        if let Some(error) = self.proxy.rejected.error(&name, encode) {
+        let is_full = service.is_tag() && first.tags.len() == tags.len() + 1;
+        let chain = EgressChain {
+            sni,
+            pattern: is_full.then(|| names::subset_snis(mesh_name, &service.name, tags)),
+            mtls,
+            tls: tls.cloned(),
+            connection_limit: inbound.connection_limit,
+            handler,
+            routes: route_table,
+        };
+        let Some(chain_bytes) = self.charge_chain(mesh, &first.key, &chain) else { return };
+
+        let cluster = self.charge_health_check(mesh_name, cluster, &outbound.health_checks);
+        self.insert(External { key: first.key.clone(), cluster, chain, chain_bytes });
+    }
+
+    /// Adds an external service, as far as Envoy's earlier responses allow.
+    fn insert(&mut self, mut external: External) {
+        let access = &external.chain.mtls.access;
+        let previous = self.proxy.moves.previous_access(&external.cluster, access);
+        if !previous.is_empty() {
+            external.restrict_to(previous);
+        }
+
+        let name = &external.cluster.name;
+        let encode =
+            || vec![envoy::cluster(&external.cluster), envoy::routes(&external.chain.routes)];
+        if let Some(error) = self.proxy.rejected.error(name, encode) {
             let message = format!("gets no traffic, because the egress rejects it: {error}");
-            self.plan.report(Problem::skipped(&first.key, message));
-            self.plan.rejected.insert(name);
+            self.plan.report(Problem::skipped(&external.key, message));
+            self.plan.rejected.insert(name.clone());
             return;
         }
 
-        self.plan.clusters.push(cluster);
-        self.plan.routes.extend(route_table);
-        self.plan.identities.insert(mesh_name.clone());
-        let is_full = service.is_tag() && first.tags.len() == tags.len() + 1;
-        let pattern = is_full.then(|| names::subset_snis(mesh_name, &service.name, tags));
-        let (tls, connection_limit) = (tls.cloned(), inbound.connection_limit);
-        self.chains.insert(
-            sni.clone(),
-            EgressChain { sni, pattern, mtls, tls, connection_limit, handler },
-        );
+        let sni = external.chain.sni.clone();
+        let share = self.listener_shares.entry(external.chain.mtls.mesh.clone()).or_default();
+        share.bytes += external.chain_bytes;
+        share.chains.push(ChainSize { sni: sni.clone(), bytes: external.chain_bytes });
+        self.externals.insert(sni, external);
     }
 }
 

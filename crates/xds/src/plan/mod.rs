@@ -47,8 +47,9 @@ pub(crate) use whole::WholeProxy;
 use crate::cache::{Shared, Slot, WeakSet};
 use crate::dependencies::PlanState;
 use crate::footprint::AccountTotal;
+use crate::moves::PermittedServers;
 use crate::proxy::{Impact, Problem, Proxy, ProxyKind};
-use crate::world::{Endpoints, MeshWorld, Subset, World};
+use crate::world::{Endpoints, MeshWorld, Subset, Versions, World};
 use costs::MemoryUsage;
 
 /// Maximum number of a mesh's invalid policies that each of its proxies repeats as its own problems.
@@ -103,6 +104,10 @@ pub(crate) struct ProxyPlan {
     pub(crate) exceeds_quota: bool,
     /// The clusters of the external services that are omitted because Envoy has rejected them.
     pub(crate) rejected: BTreeSet<Arc<str>>,
+    /// The external services of an egress.
+    pub(crate) external_services: Vec<PermittedServers>,
+    /// While one of those [moves](crate::moves), the earlier versions that this plan puts fully into effect.
+    pub(crate) completed_versions: Option<Versions>,
 }
 
 /// The plans that a zone's proxies share.

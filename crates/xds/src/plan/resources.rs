@@ -71,13 +71,20 @@ impl ListenerPlan {
 pub(crate) struct Authorization {
     pub(crate) mesh: Arc<str>,
     pub(crate) access: Arc<Access>,
+    /// While an external service [moves](crate::moves), the permissions that a caller needs as well.
+    pub(crate) previous_access: Vec<Arc<Access>>,
     /// The trust domains of the mesh's MeshTrusts.
     pub(crate) trust_domains: BTreeSet<String>,
 }
 
 impl Authorization {
     pub(super) fn new(name: &Arc<str>, mesh: &MeshWorld, zone: &str, access: Arc<Access>) -> Self {
-        Self { mesh: name.clone(), access, trust_domains: mesh.foreign_trust_domains(name, zone) }
+        Self {
+            mesh: name.clone(),
+            access,
+            previous_access: Vec::new(),
+            trust_domains: mesh.foreign_trust_domains(name, zone),
+        }
     }
 }
 
@@ -92,6 +99,8 @@ pub(crate) struct EgressChain {
     pub(crate) connection_limit: Option<Rate>,
     /// HTTP, or TCP without ECDS.
     pub(crate) handler: Handler,
+    /// For TCP, only the draining connections of an earlier HTTP chain use them. Those need the current permissions too.
+    pub(crate) routes: Shared<RouteTable>,
 }
 
 /// What a listener does with a connection.

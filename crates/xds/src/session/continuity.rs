@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::Session;
 use crate::config::{Config, Encoded, ResourceType, Resources};
 use crate::envoy::chains;
+use crate::names;
 
 impl Session {
     /// Replaces each listener with the successor of the previously desired one, or else the client's.
@@ -44,12 +45,16 @@ impl Session {
         }
     }
 
-    /// Adds the standby resources that the client has subscribed to since the last configuration.
-    pub(super) fn add_subscribed_standby(&mut self) {
+    /// Makes the standby resources follow the client's subscriptions since the last configuration.
+    pub(super) fn update_standby(&mut self) {
         for (kind, (name, encoded)) in &self.standby {
             let subscription = &mut self.subscriptions[*kind as usize];
             if subscription.wants(name) && !subscription.table().is_desired(name) {
                 subscription.set(name.clone(), encoded.clone());
+            }
+            // The client would never acknowledge it. In a sidecar, a new listener may be about to use it.
+            if !subscription.wants(name) && names::is_at_egress(name) {
+                subscription.unset(name);
             }
         }
     }

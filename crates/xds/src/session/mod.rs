@@ -71,7 +71,7 @@ pub struct Nack {
 pub struct Session {
     /// The versions of the desired configuration, once there is one.
     target: Option<Versions>,
-    /// The routes and filters of the desired listeners whose service has no endpoints.
+    /// The routes and filters that earlier versions of the desired listeners may subscribe to.
     standby: Vec<(ResourceType, NamedResource)>,
     subscriptions: [Subscription; ResourceType::ALL.len()],
     acked: Option<Versions>,
@@ -108,8 +108,10 @@ impl Session {
             self.continue_listeners(&mut listeners, false);
             self.subscription_mut(kind).replace(listeners);
         }
-        if !request.resource_names_subscribe.is_empty() {
-            self.add_subscribed_standby();
+        if !request.resource_names_subscribe.is_empty()
+            || !request.resource_names_unsubscribe.is_empty()
+        {
+            self.update_standby();
         }
         if !within_limits {
             return Err(RequestError::TooManyNames(kind.url()));
@@ -238,6 +240,20 @@ impl Session {
             })
         };
         ResourceType::ALL.into_iter().flat_map(rejected).collect()
+    }
+
+    /// Returns whether the client has acknowledged this version of a cluster, and no other is on its way.
+    pub(crate) fn has_only_cluster(&self, name: &Arc<str>, cluster: &Encoded) -> bool {
+        let clusters = self.subscription(ResourceType::Cluster);
+        clusters.has_version(name, cluster.version())
+            && clusters.is_in_sync(name)
+            && !clusters.is_in_flight(name)
+    }
+
+    /// Returns whether the client has or should have any version of a cluster.
+    pub(crate) fn knows_cluster(&self, name: &str) -> bool {
+        let clusters = self.subscription(ResourceType::Cluster);
+        clusters.has(name) || clusters.is_in_flight(name) || clusters.table().is_desired(name)
     }
 
     fn subscription(&self, kind: ResourceType) -> &Subscription {

@@ -44,6 +44,9 @@ pub(super) fn next_update(session: &mut Session, kind: ResourceType) -> Update {
         return Update::Nothing;
     }
     let mut pending: Vec<NamedResource> = subscription.pending().collect();
+    if kind == ResourceType::Cluster {
+        hold_external_servers(session, &mut pending);
+    }
     let readiness = |resource: &NamedResource| match readiness(session, &resource.1) {
         Readiness::Ready if kind == ResourceType::Listener && awaits_rules(session, resource) => {
             Readiness::Waiting
@@ -111,7 +114,10 @@ fn awaits_first_secret(session: &Session) -> bool {
 pub(super) fn is_warming(session: &Session) -> bool {
     let secrets = session.subscription(ResourceType::Secret).table();
     let has_certificates = secrets.subscribed().all(|name| secrets.is_desired(name));
-    has_certificates && !(are_listeners_warm(session) && is_settled(session, ResourceType::Cluster))
+    // The clusters of an egress need no certificates, and any one mesh can be without them.
+    let mut clusters = session.subscription(ResourceType::Cluster).table().desired();
+    let can_finish = has_certificates || clusters.any(|(_, cluster)| cluster.refs().mesh.is_some());
+    can_finish && !(are_listeners_warm(session) && is_settled(session, ResourceType::Cluster))
 }
 
 /// See [`Session::is_loading`].
@@ -142,7 +148,21 @@ pub(super) fn overtaking_clusters(session: &Session) -> Vec<NamedResource> {
         // Routes wait until a new cluster is warm, which only the acknowledgment shows if it has a health check.
         !cluster.refs().has_health_check || names::is_at_egress(name)
     };
-    take_batch(clusters.pending().filter(can_overtake))
+    let mut pending = Vec::from_iter(clusters.pending().filter(can_overtake));
+    hold_external_servers(session, &mut pending);
+    take_batch(pending.into_iter())
+}
+
+/// Removes the changed external services from the `pending` clusters until an egress has their permissions. Otherwise
+/// a caller that is being denied would reach the [new servers](crate::moves).
+fn hold_external_servers(session: &Session, pending: &mut Vec<NamedResource>) {
+    let clusters = session.subscription(ResourceType::Cluster);
+    let is_changed = |(name, _): &NamedResource| {
+        names::is_at_egress(name) && (clusters.has(name) || clusters.is_in_flight(name))
+    };
+    if pending.iter().any(is_changed) && session.is_listening() && !are_listeners_warm(session) {
+        pending.retain(|cluster| !is_changed(cluster));
+    }
 }
 
 /// Returns whether the client has accepted or rejected every resource of a type that can be sent.
@@ -197,10 +217,6 @@ fn readiness(session: &Session, encoded: &Encoded) -> Readiness {
         // An egress has one listener for all meshes, and one's external service must not delay another's
         // denial. That cluster keeps its name, so only a new service can be without it.
         if is_listening && names::is_at_egress(name) {
-            // A caller that is allowed to reach new servers must not reach the previous ones.
-            if clusters.has_unsent_change(name) {
-                readiness = Readiness::Waiting;
-            }
             continue;
         }
 

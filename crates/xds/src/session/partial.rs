@@ -184,9 +184,10 @@ fn interim_cluster(previous: Option<&Arc<Encoded>>, next: &Encoded) -> Arc<Encod
     };
     let mut cluster = decode(next);
     if let Some(previous) = previous {
-        let Cluster { load_assignment, transport_socket_matches, .. } = decode(previous);
-        if load_assignment == cluster.load_assignment
-            && transport_socket_matches == cluster.transport_socket_matches
+        let earlier = decode(previous);
+        if earlier.load_assignment == cluster.load_assignment
+            && earlier.transport_socket_matches == cluster.transport_socket_matches
+            && earlier.typed_extension_protocol_options == cluster.typed_extension_protocol_options
         {
             return previous.clone();
         }

@@ -136,8 +136,10 @@ impl Subscription {
         }
         for name in &request.resource_names_subscribe {
             if name == "*" {
+                if !self.wildcard {
+                    self.dirty.extend(self.table.desired().map(|(name, _)| name.clone()));
+                }
                 self.wildcard = true;
-                self.dirty.extend(self.table.desired().map(|(name, _)| name.clone()));
                 continue;
             }
             let name = self.table.intern(name);
@@ -247,7 +249,7 @@ impl Subscription {
         self.rejected.get(name).is_some_and(|versions| versions.contains_key(version))
     }
 
-    fn is_in_flight(&self, name: &str) -> bool {
+    pub(super) fn is_in_flight(&self, name: &str) -> bool {
         self.in_flight.as_ref().is_some_and(|in_flight| in_flight.get(name).is_some())
     }
 
@@ -295,15 +297,6 @@ impl Subscription {
         self.backlog = name;
     }
 
-    /// Returns whether the client has a resource, but has yet to be sent its desired version.
-    pub(super) fn has_unsent_change(&self, name: &str) -> bool {
-        let Some(desired) = self.table.get(name) else { return false };
-        self.has(name)
-            && !self.has_version(name, desired.version())
-            && !self.has_rejected(name, desired.version())
-            && !self.was_sent(name, desired)
-    }
-
     /// Removes the names that are in sync from the dirty set.
     pub(super) fn prune_dirty(&mut self) {
         let mut dirty = std::mem::take(&mut self.dirty);
@@ -314,7 +307,7 @@ impl Subscription {
         }
     }
 
-    fn is_in_sync(&self, name: &Arc<str>) -> bool {
+    pub(super) fn is_in_sync(&self, name: &Arc<str>) -> bool {
         match self.table.get(name) {
             Some(encoded) => {
                 self.has_version(name, encoded.version()) && !self.resend.contains(name)

@@ -658,6 +658,27 @@ fn route_of_an_egress_does_not_overtake_its_new_servers() {
 }
 
 #[test]
+fn new_servers_of_an_egress_wait_for_its_permissions() {
+    let mut session = listening(with_health_checks("shop>old"));
+    let listeners = config("", "listener@deny", "").listeners;
+    let next = Config { listeners, ..with_health_checks("shop>new") };
+
+    let responses = session.on_config(next, at_version(2));
+    assert_eq!(upserted(&responses), ["listener"]);
+
+    let ack =
+        DeltaDiscoveryRequest { response_nonce: responses[0].nonce.clone(), ..subscribe(Lds, &[]) };
+    assert_eq!(upserted(&session.on_request(&ack).unwrap()), ["external|shop|"]);
+}
+
+#[test]
+fn egress_keeps_warming_although_a_mesh_has_no_certificate() {
+    let mut session = listening(with_health_checks("slow"));
+    session.on_request(&subscribe(Sds, &["expired"])).unwrap();
+    assert!(session.is_warming());
+}
+
+#[test]
 fn new_inbound_overtakes_a_health_check() {
     let mut session = listening(with_health_checks("slow"));
     let mut next = with_health_checks("slow");

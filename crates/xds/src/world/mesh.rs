@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Outbound, Prometheus, Tags};
 use higuma_model::{Key, Kind, Resource};
-use higuma_policy::identity::{Identities, MeshIdentity};
+use higuma_policy::identity::{Identities, MeshIdentity, MeshTrust};
 use higuma_policy::plan::{Caller, Collector};
 use higuma_policy::services::{ExternalService, Pem, ServicePort, ServiceRef, VirtualOutbound};
 use higuma_policy::{BackendName, Labels, MeshContext, Policies, Protocol, Proxy, Services};
@@ -18,6 +18,20 @@ use super::catalog::Catalog;
 use super::scope::{Callers, RouteReach, Scope};
 use super::service::{InstanceId, Members, Service, ServiceFacts};
 use crate::proxy::Problem;
+
+/// A MeshTrust.
+#[derive(Debug, Clone)]
+pub(super) struct Trust {
+    domain: String,
+    /// The size of its CAs as proxies get them, or `None` if one is invalid.
+    pem_bytes: Option<usize>,
+}
+
+impl From<MeshTrust> for Trust {
+    fn from(spec: MeshTrust) -> Self {
+        Self { pem_bytes: spec.anchors().map(|pem| pem.len()), domain: spec.trust_domain }
+    }
+}
 
 /// The indexed state of one mesh.
 #[derive(Debug, Clone, Default)]
@@ -63,8 +77,7 @@ pub(crate) struct MeshWorld {
     /// The MeshIdentities, each with the name at its owner.
     pub(super) stored_identities: OrdMap<Key, (String, MeshIdentity)>,
     identities: Arc<Identities>,
-    /// The trust domain of each MeshTrust.
-    pub(crate) trusts: OrdMap<Key, String>,
+    pub(super) trusts: OrdMap<Key, Trust>,
     /// This zone's MeshServices that differ from what they should be, by name.
     pub(super) service_updates: OrdMap<Arc<str>, ServiceUpdate>,
     /// The scopes of the transparent proxies.
@@ -101,21 +114,48 @@ impl MeshWorld {
 
     /// Returns the trust domains of the MeshTrusts that are in effect in the mesh `name`.
     pub(crate) fn foreign_trust_domains(&self, name: &str, zone: &str) -> BTreeSet<String> {
-        let domains = self.trusts.values();
+        let domains = self.trusts.values().map(|trust| &trust.domain);
         domains
             .filter(|domain| !self.identities.is_own_trust_domain(name, zone, domain))
             .cloned()
             .collect()
     }
 
-    /// Returns the problems of the MeshTrusts that claim a trust domain of the mesh itself.
+    /// Returns the problems of the MeshTrusts that no proxy gets.
     pub(super) fn skipped_trusts(&self, zone: &str) -> impl Iterator<Item = Problem> {
-        let skipped = self.trusts.iter();
-        let skipped = skipped
-            .filter(|(key, domain)| self.identities.is_own_trust_domain(key.mesh(), zone, domain));
-        skipped.map(|(key, domain)| {
-            Problem::skipped(key, format!("ignored: {domain} is a trust domain of the mesh itself"))
-        })
+        self.trusts.iter().filter_map(|(key, trust)| self.trust_problem(zone, key, trust))
+    }
+
+    fn trust_problem(&self, zone: &str, key: &Key, trust: &Trust) -> Option<Problem> {
+        if self.identities.is_own_trust_domain(key.mesh(), zone, &trust.domain) {
+            let message = format!("ignored: {} is a trust domain of the mesh itself", trust.domain);
+            return Some(Problem::skipped(key, message));
+        }
+        let message = "ignored: a CA certificate does not follow RFC 5280 or has more than 32 attributes in a name";
+        trust.pem_bytes.is_none().then(|| Problem::skipped(key, message))
+    }
+
+    /// Estimates the PEM bytes of the CAs that its proxies trust, except for the two of a rotation.
+    pub(crate) fn additional_ca_bytes(&self) -> usize {
+        const OWN_CA_BYTES: usize = 2 << 10;
+
+        let foreign: usize = self.trusts.values().filter_map(|trust| trust.pem_bytes).sum();
+        foreign + self.mtls.trusts.len().saturating_sub(2) * OWN_CA_BYTES
+    }
+
+    /// Returns the resources behind the last `bytes` of the CAs that the proxies of the mesh `name` trust.
+    pub(crate) fn sources_of_last_cas(&self, name: &str, zone: &str, mut bytes: usize) -> Vec<Key> {
+        let mut sources = Vec::new();
+        for (key, trust) in self.trusts.iter().rev() {
+            if bytes > 0 && self.trust_problem(zone, key, trust).is_none() {
+                sources.push(key.clone());
+                bytes = bytes.saturating_sub(trust.pem_bytes.unwrap_or_default());
+            }
+        }
+        if bytes > 0 {
+            sources.push(Key::mesh_resource(name));
+        }
+        sources
     }
 
     /// Returns the names in a proxy's certificate.

@@ -139,7 +139,7 @@ impl World {
                 result
             }
             Kind::MeshTrust => {
-                set(&mut mesh.trusts, key, resource, |_, spec: MeshTrust| spec.trust_domain)
+                set(&mut mesh.trusts, key, resource, |_, spec: MeshTrust| spec.into())
             }
             Kind::MeshIdentity => {
                 stale.settings.insert(name.clone());

@@ -807,6 +807,79 @@ fn egress_takes_a_bounded_part_of_the_cas_of_a_mesh() {
     assert!(configured.config.secrets.values().all(|secret| secret.any().value.len() < 65 << 10));
 }
 
+/// Returns a mesh with TCP external services, each of which adds about 200 kB of permissions to an egress.
+fn mesh_with_large_permissions(name: &str, services: usize) -> Vec<Value> {
+    let caller = |number| {
+        let id = format!("spiffe://{name}/{number}-{}", "a".repeat(1000));
+        json!({"spiffeID": {"type": "Exact", "value": id}})
+    };
+    let rule = json!({"default": {"allow": Value::from_iter((0..200).map(caller))}});
+    let target = json!({"kind": "MeshExternalService", "labels": {"team": "all"}});
+    let permission = json!({"targetRef": target, "rules": [rule]});
+    let mut documents = vec![policy("MeshTrafficPermission", "many", permission)];
+    for number in 0..services {
+        let endpoint = json!({"address": "192.0.2.1", "port": 80});
+        let spec = json!({"match": {"port": 80, "protocol": "tcp"}, "endpoints": [endpoint]});
+        documents.push(policy("MeshExternalService", &format!("partner-{number}"), spec));
+    }
+    for document in &mut documents {
+        document["mesh"] = name.into();
+        document["labels"] = json!({"team": "all"});
+    }
+
+    let mut mesh = mtls_mesh();
+    mesh["name"] = name.into();
+    documents.push(mesh);
+    documents
+}
+
+#[test]
+fn only_the_largest_meshes_lose_services_to_the_size_of_the_egress_listener() {
+    for (large_meshes, max_bytes) in
+        [(&["a"][..], 10 << 20), (&["a", "b", "c", "y", "z"], 32 << 20)]
+    {
+        let mut documents = mesh_with_large_permissions("small", 5);
+        for name in large_meshes {
+            documents.extend(mesh_with_large_permissions(name, 60));
+        }
+
+        let configured = configure_zone_proxy(Kind::ZoneEgress, documents);
+        let affected =
+            BTreeSet::from_iter(configured.problems.iter().map(|problem| problem.key.mesh()));
+        assert_eq!(Vec::from_iter(affected), large_meshes);
+        assert!(
+            configured
+                .config
+                .listeners
+                .values()
+                .all(|listener| listener.any().value.len() < max_bytes)
+        );
+    }
+}
+
+#[test]
+fn egress_charges_each_external_service_for_the_cas_of_its_mesh() {
+    let ca = String::from_utf8_lossy(&cases::identity().ca_pem);
+    let trust = |name: &str, bytes: usize| {
+        let bundle = json!({"type": "Pem", "pem": {"value": ca.repeat(bytes / ca.len())}});
+        policy(
+            "MeshTrust",
+            name,
+            json!({"trustDomain": "partner.example.com", "caBundles": [bundle]}),
+        )
+    };
+    let served = |trust: Value| {
+        let spec =
+            json!({"match": {"port": 80}, "endpoints": [{"address": "192.0.2.1", "port": 80}]});
+        let services = (0..200)
+            .map(|number| policy("MeshExternalService", &format!("s{number}"), spec.clone()));
+        configure_zone_proxy(Kind::ZoneEgress, services.chain([trust])).config.clusters.len()
+    };
+
+    assert_eq!(served(trust("small", 4 << 10)), 200);
+    assert!(served(trust("large", 60 << 10)) < 150);
+}
+
 #[test]
 fn repeated_ciphers_add_nothing_to_an_egress() {
     let egress = |count| {

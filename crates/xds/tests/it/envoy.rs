@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use higuma_policy::identity::loadable_certificate;
 use higuma_xds::{BootstrapRequest, ProxyKind};
 use serde_json::{Map, Value as Json, json};
 
@@ -135,6 +136,59 @@ fn envoy_accepts_bootstraps() {
         assert_eq!(bootstrap["node"]["id"], id);
         validate(id, &bootstrap);
     }
+}
+
+/// Returns Envoy's output if it rejects a listener that trusts the CAs in `pem`.
+fn check_trusted_cas(pem: &str) -> Result<(), String> {
+    let inline = |pem: &[u8]| json!({"inlineString": String::from_utf8_lossy(pem)});
+    let identity = cases::identity();
+    let own = json!({"certificateChain": inline(&identity.cert_chain_pem), "privateKey": inline(&identity.key_pem)});
+    let context = json!({
+        "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",
+        "requireClientCertificate": true,
+        "commonTlsContext": {"tlsCertificates": [own], "validationContext": {"trustedCa": inline(pem.as_bytes())}},
+    });
+    let listener = json!({
+        "address": {"socketAddress": {"address": "127.0.0.1", "portValue": 40_000}},
+        "filterChains": [{"transportSocket": {"name": "tls", "typedConfig": context}}],
+    });
+    check(&json!({"staticResources": {"listeners": [listener]}}))
+}
+
+#[test]
+fn envoy_loads_every_corrupted_ca_that_is_accepted() {
+    let mut parameters = rcgen::CertificateParams::default();
+    parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    // One bit away from a noncharacter.
+    parameters.distinguished_name.push(rcgen::DnType::CommonName, "a\u{fffd}");
+    let ca = parameters.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+    assert_eq!(loadable_certificate(&ca.pem()), Some(ca.pem()));
+
+    let mut accepted = Vec::new();
+    let mut rejected = Vec::new();
+    for (index, byte) in ca.der().iter().enumerate() {
+        let flipped_bits = (0..u8::BITS).map(|bit| byte ^ (1 << bit));
+        let tags_and_digits = 0..=b'9';
+        for replacement in flipped_bits.chain(tags_and_digits).chain([0x80, 0xff]) {
+            let mut der = ca.der().to_vec();
+            der[index] = replacement;
+            let is_parsed = x509_parser::parse_x509_certificate(&der).is_ok();
+            let pem = pem::encode(&pem::Pem::new("CERTIFICATE", der));
+            match loadable_certificate(&pem) {
+                Some(pem) => accepted.push(pem),
+                None if is_parsed => rejected.push(pem),
+                None => {}
+            }
+        }
+    }
+
+    for batch in accepted.chunks(500) {
+        if check_trusted_cas(&batch.concat()).is_err() {
+            let culprit = batch.iter().find(|pem| check_trusted_cas(pem).is_err());
+            panic!("Envoy rejects {culprit:?}");
+        }
+    }
+    check_trusted_cas(&rejected.concat()).expect_err("parsing alone is not enough");
 }
 
 /// Verifies that `validate` can fail.

@@ -12,6 +12,7 @@ use higuma_serve::{Peer, Permit, http};
 use higuma_tokens::{DataplaneClaims, TokenError, TokenKind, VerifiedCredential, ZoneClaims};
 use tonic::Status;
 
+use super::throttle::Payer;
 use crate::replica::authn::{AuthnError, DataplaneAuth, RequestAuth};
 use crate::start::{NOT_SYNCED, not_ready};
 use crate::zone::{Zone, now};
@@ -199,6 +200,17 @@ impl Caller {
 
         let name = self.client.strip_prefix("namespace/")?.into();
         Some(Account { owner, scope: QuotaScope::Namespace, name })
+    }
+
+    /// Returns who pays for the CPU time of the request.
+    pub(crate) fn payer(&self) -> Payer {
+        let claims = self.credential.as_ref().and_then(|credential| credential.claims.as_ref());
+        let group = match claims {
+            _ if self.unauthenticated.is_some() => "unauthenticated".into(),
+            Some(claims) => format!("mesh {}", claims.mesh).into(),
+            None => self.client.clone(),
+        };
+        Payer { client: self.client.clone(), group }
     }
 
     pub(super) fn denial(&self) -> Option<Denial> {

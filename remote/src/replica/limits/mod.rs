@@ -7,6 +7,7 @@ mod caller;
 mod planning;
 mod requests;
 mod storage;
+mod throttle;
 
 use std::sync::Arc;
 
@@ -53,6 +54,7 @@ pub(crate) struct Limits {
     memory: Budget,
     storage: storage::Ledger,
     pub(crate) planners: planning::Planners,
+    pub(crate) throttle: throttle::Throttle,
 }
 
 impl Limits {
@@ -64,11 +66,12 @@ impl Limits {
             memory: Budget::new(MEMORY_BYTES),
             storage: storage::Ledger::default(),
             planners: planning::Planners::new(),
+            throttle: throttle::Throttle::new(),
         }
     }
 }
 
-/// Middleware that charges a request's body to its client, and adds an `Arc<Caller>` extension.
+/// Middleware that charges a request's body and CPU time to its client, and adds an `Arc<Caller>` extension.
 pub(crate) async fn charge(
     State(zone): State<Arc<Zone>>,
     request: Request,
@@ -90,7 +93,8 @@ pub(crate) async fn charge(
         })?),
     };
     parts.extensions.insert(caller.clone());
-    Ok(next.run(Request::from_parts(parts, body)).await)
+    let response = next.run(Request::from_parts(parts, body));
+    Ok(zone.limits.throttle.run(caller.payer(), response).await)
 }
 
 fn out_of_memory(caller: &Caller) -> String {

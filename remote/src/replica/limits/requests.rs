@@ -12,12 +12,13 @@ use envoy_types::pb::google::protobuf::value::Kind;
 use envoy_types::pb::google::protobuf::{Struct, Value};
 use envoy_types::pb::google::rpc;
 use higuma_model::{Document, Key, MAX_RESOURCE_BYTES};
-use higuma_serve::Permit;
 use higuma_serve::axum::body::{Body, Bytes};
 use higuma_serve::axum::http::request::Parts;
-use higuma_xds::Session;
+use higuma_serve::{Permit, run_blocking};
+use higuma_xds::{MAX_NAMES, Session};
 use http_body_util::BodyExt as _;
 use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tonic::Status;
@@ -28,6 +29,13 @@ use crate::zone::Zone;
 
 /// gRPC's usual limit. A reconnecting proxy lists all its resources of a type in one message.
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
+
+/// A request can subscribe to, unsubscribe from and list the version of every resource. A field of two bytes takes ten
+/// times that once decoded.
+const MAX_FIELDS: usize = 4 * MAX_NAMES;
+
+/// A request with up to this many names takes less than a millisecond.
+const MAX_QUICK_NAMES: usize = 2048;
 
 /// Fits the largest document and the rest of Envoy's node information.
 const MAX_NODE_BYTES: usize = MAX_RESOURCE_BYTES + SMALL_BYTES;
@@ -102,7 +110,11 @@ impl Requests {
         if self.fill(PREFIX_BYTES + length).await.is_none() {
             return Ok(None);
         }
-        decode(Bytes::from(std::mem::take(&mut self.partial)).slice(PREFIX_BYTES..)).map(Some)
+
+        let bytes = Bytes::from(std::mem::take(&mut self.partial)).slice(PREFIX_BYTES..);
+        let request =
+            if length > SMALL_BYTES { run_blocking(|| decode(bytes)) } else { decode(bytes) };
+        request.map(Some)
     }
 
     /// Reads until `partial` has `length` bytes. Returns `None` if the stream ends first.
@@ -147,9 +159,12 @@ impl Requests {
         Ok(())
     }
 
-    /// Returns whether the session holds so many unmatched names that each request takes milliseconds.
-    pub(crate) fn has_large_subscriptions(&self) -> bool {
-        self.subscription_permit.is_some()
+    /// Returns whether `request` takes milliseconds, because of its own names or the unmatched ones of the session.
+    pub(crate) fn is_expensive(&self, request: &DeltaDiscoveryRequest) -> bool {
+        let names = request.resource_names_subscribe.len()
+            + request.resource_names_unsubscribe.len()
+            + request.initial_resource_versions.len();
+        names > MAX_QUICK_NAMES || self.subscription_permit.is_some()
     }
 
     /// Counts the stream as one of an authenticated proxy's.
@@ -255,8 +270,24 @@ struct WireValue {
     text: Option<String>,
 }
 
+fn has_too_many_fields(mut message: &[u8]) -> Result<bool, prost::DecodeError> {
+    let mut fields = 0;
+    while !message.is_empty() && fields <= MAX_FIELDS {
+        let (number, wire_type) = decode_key(&mut message)?;
+        skip_field(wire_type, number, &mut message, DecodeContext::default())?;
+        fields += 1;
+    }
+    Ok(fields > MAX_FIELDS)
+}
+
 fn decode(bytes: Bytes) -> Result<DeltaDiscoveryRequest, Status> {
     let malformed = |error| Status::invalid_argument(format!("malformed request: {error}"));
+    if has_too_many_fields(&bytes).map_err(malformed)? {
+        return Err(Status::invalid_argument(format!(
+            "the request has more than {MAX_FIELDS} resource names"
+        )));
+    }
+
     let wire = WireRequest::decode(bytes).map_err(malformed)?;
     check_size("the node", wire.node.as_ref().map_or(0, Bytes::len), MAX_NODE_BYTES)?;
     let node = wire.node.map(WireNode::decode).transpose().map_err(malformed)?.map(|node| {
@@ -282,6 +313,16 @@ fn decode(bytes: Bytes) -> Result<DeltaDiscoveryRequest, Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rejects_request_with_too_many_names() {
+        let request = |names| {
+            let subscribe = vec!["*".to_owned(); names];
+            decode(WireRequest { subscribe, ..Default::default() }.encode_to_vec().into())
+        };
+        assert!(request(MAX_FIELDS).is_ok());
+        assert!(request(MAX_FIELDS + 1).is_err());
+    }
 
     #[test]
     fn decodes_all_used_fields() {

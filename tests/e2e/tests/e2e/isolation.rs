@@ -649,3 +649,87 @@ async fn mesh_cannot_take_all_files_of_the_egress() -> Result<()> {
     eventually("the mesh can connect again", || async { idle.get("/").await?.ok() }).await?;
     lab.finish()
 }
+
+/// Moves an external service while `web` loses and then regains access.
+async fn move_with_permissions(protocol: &str) -> Result<()> {
+    let with_egress = format!("{MTLS_MESH}routing: {{zoneEgress: true}}");
+    let topology = one_zone().egress("east").manifests(&[&with_egress, ALLOW_ALL]);
+    let lab = Lab::loopback(topology.workload("east", Workload::new("vault"))).await?;
+    let public = partner(&lab.local("api", port::APP)?.address.to_string(), protocol);
+    let private = partner(&lab.local("vault", port::APP)?.address.to_string(), protocol);
+
+    // Envoy keeps the previous servers until the first check of the new ones, which the jitter delays.
+    let check = "{type: MeshHealthCheck, name: partner, spec: {to: [{targetRef: {kind: MeshService, name: partner},
+        default: {initialJitter: 2s, http: {disabled: true}, tcp: {}}}]}}";
+    lab.apply(&format!("{public}\n---\n{check}")).await?;
+    let outbound = lab.upstream("web", "partner")?;
+
+    let call_constantly = async {
+        let mut ticks = ticker(Duration::from_millis(5));
+        loop {
+            ticks.tick().await;
+            if let Ok(response) = outbound.get("/").await {
+                ensure!(!response.body.contains("vault"), "reached the private server");
+            }
+        }
+    };
+    let operate = async {
+        let closed = format!("{private}\n---\n{}", allow("allow-all", "nobody"));
+        // Without a wait, the move is undone before Envoy confirms it.
+        for flags in [WAIT, "--yes", "--yes"] {
+            apply(&lab, &closed, flags).ok().await?;
+            lab.apply(&format!("{public}\n---\n{ALLOW_ALL}")).await?;
+            assert_contains(&outbound.get("/").await?.body, "api");
+        }
+        anyhow::Ok(())
+    };
+
+    tokio::select! {
+        result = call_constantly => result?,
+        result = operate => result?,
+    }
+    lab.finish()
+}
+
+#[tokio::test]
+async fn http_caller_reaches_only_the_external_servers_that_it_was_allowed() -> Result<()> {
+    move_with_permissions("http").await
+}
+
+#[tokio::test]
+async fn tcp_caller_reaches_only_the_external_servers_that_it_was_allowed() -> Result<()> {
+    move_with_permissions("tcp").await
+}
+
+#[tokio::test]
+async fn names_that_differ_only_in_case_do_not_stall_the_egress() -> Result<()> {
+    let with_egress = format!("{MTLS_MESH}routing: {{zoneEgress: true}}");
+    let lab = Lab::loopback(one_zone().egress("east").manifests(&[&with_egress])).await?;
+    let lower = partner("192.0.2.1:80", "http");
+    let mut upper: Value = serde_json::from_str(&lower)?;
+    upper["name"] = "upper".into();
+    upper["tags"]["kuma.io/service"] = "PARTNER".into();
+
+    apply(&lab, &format!("{lower}\n---\n{upper}"), "--yes").ok().await?;
+    lab.apply(&allow("another", "web")).await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn denial_reaches_the_http_connections_of_a_service_that_becomes_tcp() -> Result<()> {
+    let with_egress = format!("{MTLS_MESH}routing: {{zoneEgress: true}}");
+    let lab =
+        Lab::loopback(one_zone().egress("east").manifests(&[&with_egress, ALLOW_ALL])).await?;
+    let server = lab.local("api", port::APP)?.address.to_string();
+    lab.apply(&partner(&server, "http")).await?;
+
+    let mut connection = lab.upstream("web", "partner")?.http().await?;
+    let request = || hyper::Request::get("/").body(String::new());
+    assert_eq!(connection.send(request()?).await?.status, 200);
+
+    let denial = allow("allow-all", "nobody");
+    lab.apply(&format!("{}\n---\n{denial}", partner(&server, "tcp"))).await?;
+    let response = connection.send(request()?).await;
+    assert!(!response.is_ok_and(|response| response.status == 200));
+    lab.finish()
+}
