@@ -148,7 +148,12 @@ fn proxy_server(zone: &Arc<Zone>, listener: TcpListener, transport: &Transport) 
     let routes = ads::router(zone.clone()).merge(bootstrap::router(zone.clone()));
     let server =
         HttpServer::new(listener, routes).tls(transport.rustls_server(ClientAuth::Optional));
-    server.primary().small_buffers().inline_streams().pings(PING_INTERVAL, PING_TIMEOUT)
+    server
+        .primary()
+        .small_buffers()
+        .turns_by_address()
+        .inline_streams()
+        .pings(PING_INTERVAL, PING_TIMEOUT)
 }
 
 /// Marks the store as ready, and reports whether proxies are being served.

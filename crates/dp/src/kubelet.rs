@@ -18,12 +18,15 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::{Admin, AdminAddress, ControlPlane, ProxyDocument, call};
 
 /// The kubelet has a few requests per container in flight.
 const MAX_CONNECTIONS: usize = 64;
+/// The kubelet uses HTTP/1.1.
+const MAX_STREAMS: u32 = 4;
 /// Shorter than the timeout of the startup probe.
 const START_TIMEOUT: Duration = Duration::from_secs(8);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,6 +35,8 @@ const CALLERS_TIMEOUT: Duration = Duration::from_secs(12);
 const CALLERS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Concurrent requests to the zone that callers of `/drained` can cause.
 const MAX_DRAINS: usize = 16;
+/// How long the outcome of a probe is reused. The kubelet probes at most once per second.
+const REUSE_TIME: Duration = Duration::from_millis(100);
 /// `HealthCheckResponse { status: SERVING }` in a gRPC frame.
 const SERVING: [u8; 7] = [0, 0, 0, 0, 2, 8, 1];
 
@@ -64,6 +69,38 @@ struct Probe {
     headers: Vec<(String, String)>,
     /// In seconds.
     timeout: u64,
+    #[serde(skip)]
+    run: Mutex<SharedRun>,
+}
+
+/// The result of a probe, with the reason for a failure.
+type Outcome = Result<(), String>;
+
+/// The one request to the application that all callers of a probe share, so that they cannot overload it.
+#[derive(Debug, Default)]
+struct SharedRun {
+    /// A caller that disconnects does not cancel it.
+    task: JoinSet<()>,
+    outcome: watch::Sender<Option<Outcome>>,
+}
+
+impl SharedRun {
+    /// Returns the outcome of the current run. If there is none, starts `probe`.
+    fn join(
+        &mut self,
+        probe: impl Future<Output = Outcome> + Send + 'static,
+    ) -> watch::Receiver<Option<Outcome>> {
+        self.task.try_join_next();
+        if self.task.is_empty() {
+            self.outcome = watch::Sender::default();
+            let outcome = self.outcome.clone();
+            self.task.spawn(async move {
+                outcome.send_replace(Some(probe.await));
+                sleep(REUSE_TIME).await;
+            });
+        }
+        self.outcome.subscribe()
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
@@ -136,7 +173,13 @@ impl KubeletArgs {
             .merge(diagnostics::router(readiness, metrics.clone()));
         let listener =
             listen::bind(SocketAddr::new(address, port), "probes", "--probe-port").await?;
-        Ok(Some(HttpServer::new(listener, routes).max_connections(MAX_CONNECTIONS).small_buffers()))
+        Ok(Some(
+            HttpServer::new(listener, routes)
+                .max_connections(MAX_CONNECTIONS)
+                .max_streams(MAX_STREAMS)
+                .small_buffers()
+                .turns_by_address(),
+        ))
     }
 }
 
@@ -181,20 +224,27 @@ async fn probe(
     State(kubelet): State<Arc<Kubelet>>,
     Path(id): Path<String>,
 ) -> (StatusCode, String) {
-    let Some(probe) = kubelet.probes.iter().find(|probe| probe.id == id) else {
+    let Some(index) = kubelet.probes.iter().position(|probe| probe.id == id) else {
         return (StatusCode::NOT_FOUND, String::new());
     };
-    let result = timeout(Duration::from_secs(probe.timeout), kubelet.run(probe)).await;
-    match result.context("timed out").and_then(|result| result) {
-        Ok(()) => (StatusCode::OK, String::new()),
-        Err(error) => (
-            StatusCode::SERVICE_UNAVAILABLE,
-            format!("port {}: {}", probe.port, error.root_cause()),
-        ),
+
+    let mut run = kubelet.probes[index].run.lock().await.join(kubelet.clone().outcome(index));
+    let outcome = run.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
+    match outcome {
+        Some(Ok(())) => (StatusCode::OK, String::new()),
+        Some(Err(reason)) => (StatusCode::SERVICE_UNAVAILABLE, reason),
+        None => (StatusCode::SERVICE_UNAVAILABLE, "the probe was interrupted".to_owned()),
     }
 }
 
 impl Kubelet {
+    async fn outcome(self: Arc<Self>, index: usize) -> Outcome {
+        let probe = &self.probes[index];
+        let result = timeout(Duration::from_secs(probe.timeout), self.run(probe)).await;
+        let result = result.context("timed out").flatten();
+        result.map_err(|error| format!("port {}: {}", probe.port, error.root_cause()))
+    }
+
     async fn run(&self, probe: &Probe) -> Result<()> {
         let address = SocketAddr::new(self.address, probe.port);
         let scheme = match probe.protocol {
@@ -228,4 +278,23 @@ async fn check_grpc(address: SocketAddr, service: &str) -> Result<()> {
     let response = call::post_http2(connect(address).await?, path, (call::GRPC, message)).await?;
     ensure!(**response.body() == SERVING, "the service is not SERVING");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn callers_share_a_probe_even_if_the_first_disconnects() {
+        let mut run = SharedRun::default();
+        let failure = || Err("down".to_owned());
+        drop(run.join(async { Ok(()) }));
+
+        let mut shared = run.join(async move { failure() });
+        assert_eq!(*shared.wait_for(Option::is_some).await.unwrap(), Some(Ok(())));
+
+        sleep(2 * REUSE_TIME).await;
+        let mut next = run.join(async move { failure() });
+        assert_eq!(*next.wait_for(Option::is_some).await.unwrap(), Some(failure()));
+    }
 }

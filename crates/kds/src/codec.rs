@@ -16,6 +16,7 @@ use crate::messages::{Request, Response};
 use crate::proto::higuma::kds::v1::{
     Envelope, OwnedRequest, Padding, ProbeReply, ReportReceived, ZoneReport,
 };
+use crate::server::run_blocking;
 
 /// Maximum estimated size of a decoded message. The largest valid batch needs about half of this.
 const MAX_DECODED_BYTES: usize = 128 << 20;
@@ -25,6 +26,9 @@ const FIELD_BYTES: usize = 256;
 
 /// The worst growth of fields that are not inspected, such as a `google.protobuf.Struct`.
 const MAX_EXPANSION: usize = 32;
+
+/// A larger message can take long enough to delay the other tasks of its thread.
+const MAX_INLINE_BYTES: usize = 256 << 10;
 
 /// Field layout, used to estimate the decoded size.
 #[derive(Clone, Copy)]
@@ -135,6 +139,11 @@ impl<T, U: Bounded> Decoder for BoundedCodec<T, U> {
         if decoded_size(&bytes, U::LAYOUT).map_err(malformed)? > MAX_DECODED_BYTES {
             return Err(Status::resource_exhausted("the message is too large to decode"));
         }
-        U::decode(bytes).map(Some).map_err(malformed)
+        let message = if bytes.len() > MAX_INLINE_BYTES {
+            run_blocking(|| U::decode(bytes))
+        } else {
+            U::decode(bytes)
+        };
+        message.map(Some).map_err(malformed)
     }
 }

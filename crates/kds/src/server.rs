@@ -3,6 +3,7 @@
 //! Each stream is driven by polling its responses, so the caller's
 //! gRPC server owns all streams.
 
+mod decoding;
 mod down;
 mod log_limiter;
 mod services;
@@ -29,6 +30,7 @@ use crate::proto::kuma::mesh::v1alpha1::kds_sync_service_server::{
     KdsSyncService, KdsSyncServiceServer,
 };
 use log_limiter::LogRateLimiter;
+pub(crate) use up::run_blocking;
 
 /// Maximum message size in either direction. Matches Kuma's limit.
 pub const MAX_MESSAGE_BYTES: usize = 10 << 20;
@@ -55,6 +57,7 @@ struct SyncService {
     next_stream_id: Arc<AtomicU64>,
     log_limiter: LogRateLimiter,
     writers: Arc<up::Writers>,
+    decoding: Arc<decoding::DecodingTime>,
 }
 
 /// Returns the KDS routes. Canceling `stop` closes all streams with a status that makes zones fail
@@ -79,6 +82,7 @@ pub fn server(
         next_stream_id,
         log_limiter,
         writers: Arc::default(),
+        decoding: Arc::default(),
     };
     let sync = KdsSyncServiceServer::new(global)
         .accept_compressed(CompressionEncoding::Gzip)

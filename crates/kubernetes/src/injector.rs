@@ -133,7 +133,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         let listener = listen::bind(address, "the webhooks", "--port").await?;
         let server =
             HttpServer::new(listener, routes).tls(transport.rustls_server(ClientAuth::None));
-        tasks.spawn("webhooks", server.small_buffers().run(tasks.token()));
+        tasks.spawn("webhooks", server.small_buffers().turns_by_address().run(tasks.token()));
         tasks.spawn("TLS files", transport.watch_files(tasks.token()));
     }
     tasks.run_until_signal(SHUTDOWN_TIMEOUT).await

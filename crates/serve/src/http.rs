@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::extract::{Request, State};
 use axum::http::Extensions;
+use axum::middleware::map_request_with_state;
 use rustls::ServerConfig;
 use rustls_pki_types::CertificateDer;
 use tokio::net::TcpListener;
@@ -22,9 +24,9 @@ use self::connection::Connection;
 pub use self::tls::RevocationCheck;
 use self::tls::Tls;
 use crate::connections::Connections;
-use crate::descriptors;
 use crate::pki::CertInfo;
 use crate::slots::{RequestGuard, network, protected_slots};
+use crate::{Turns, descriptors};
 
 /// Default connection limit of a listener, capped at a sixteenth of the descriptor limit. Each
 /// connection uses one descriptor and about 50 KiB with TLS and HTTP/2.
@@ -197,6 +199,14 @@ impl HttpServer {
         self
     }
 
+    /// Starts the requests of each address one at a time, and runs the other tasks in between. For listeners
+    /// that unauthenticated clients can reach.
+    #[must_use]
+    pub fn turns_by_address(mut self) -> Self {
+        self.router = self.router.layer(map_request_with_state(Arc::new(Turns::new(1)), take_turn));
+        self
+    }
+
     /// Sizes the HTTP/2 windows to the bandwidth-delay product and buffers little unsent data, so
     /// that a large message does not queue up ahead of the pings on a narrow link.
     #[must_use]
@@ -263,6 +273,14 @@ impl HttpServer {
         connections.drain(limits.drain).await;
         Ok(())
     }
+}
+
+/// Waits for the turn of the request's address. The handler never runs if the client resets the stream meanwhile.
+async fn take_turn(State(turns): State<Arc<Turns>>, request: Request) -> Request {
+    let address = request.extensions().get().map(Peer::network).unwrap_or_default();
+    let _turn = turns.acquire(&address).await;
+    tokio::task::yield_now().await;
+    request
 }
 
 #[cfg(test)]

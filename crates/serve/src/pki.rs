@@ -69,6 +69,8 @@ pub enum PkiError {
     Name(String),
     #[error("invalid CA certificate or key: {0}")]
     Authority(rcgen::Error),
+    #[error("the CA's subject has an unsupported attribute type, or `?` in a PrintableString")]
+    Subject,
     #[error("failed to create certificate: {0}")]
     Sign(rcgen::Error),
     #[error("failed to generate RSA key: {0}")]
@@ -117,10 +119,13 @@ impl Authority {
     /// Loads a CA from a certificate and key in the format of [`Authority::generate`].
     ///
     /// # Errors
-    /// Fails if the PEM is invalid or the key cannot sign.
+    /// Fails if the PEM is invalid, the subject is unsupported or the key cannot sign.
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, PkiError> {
         let key = KeyPair::from_pem(key_pem).map_err(PkiError::Authority)?;
         let issuer = Issuer::from_ca_cert_pem(certificate_pem, key).map_err(PkiError::Authority)?;
+        if !provided::has_encodable_subject(certificate_pem) {
+            return Err(PkiError::Subject);
+        }
         Ok(Self { certificate_pem: certificate_pem.to_owned(), issuer })
     }
 

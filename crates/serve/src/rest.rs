@@ -90,6 +90,7 @@ impl RestListeners {
         let Some((listener, transport)) = self.https else { return plain.await };
         let https = HttpServer::new(listener.listen()?, router)
             .small_buffers()
+            .turns_by_address()
             .unread_timeout(UNREAD_TIMEOUT);
         let https = https.tls(transport.rustls_server(ClientAuth::None)).run(stop);
         tokio::try_join!(plain, https).map(drop)

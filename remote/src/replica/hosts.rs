@@ -105,6 +105,14 @@ struct HostEntry {
     /// Time of the next lookup; `None` while one is in flight.
     due: Option<Instant>,
     is_failing: bool,
+    owners: BTreeSet<NameOwner>,
+}
+
+/// A mesh and one of its services, or the ingresses and one of their zones. The numbers last until the next update.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct NameOwner {
+    group: usize,
+    member: usize,
 }
 
 impl HostCache {
@@ -118,6 +126,22 @@ impl HostCache {
         }
         // Also reports the names that did not fit.
         self.track(&wanted, now);
+        self.assign_owners(world);
+    }
+
+    fn assign_owners(&mut self, world: &World) {
+        for entry in self.by_name.values_mut() {
+            entry.owners.clear();
+        }
+
+        let mut groups = BTreeMap::new();
+        let mut members = BTreeMap::new();
+        for (number, (proxy, name)) in world.dns_name_users().enumerate() {
+            let Some(entry) = self.by_name.get_mut(name) else { continue };
+            let group = *groups.entry(proxy.mesh()).or_insert(number);
+            let member = *members.entry((group, world.dns_name_owner(proxy))).or_insert(number);
+            entry.owners.insert(NameOwner { group, member });
+        }
     }
 
     /// Drops unused names and adds new ones up to the limit.
@@ -132,8 +156,10 @@ impl HostCache {
                 skipped += 1;
                 continue;
             }
-            self.by_name
-                .insert(name.clone(), HostEntry { ips: None, due: Some(now), is_failing: false });
+            self.by_name.insert(
+                name.clone(),
+                HostEntry { ips: None, due: Some(now), is_failing: false, owners: BTreeSet::new() },
+            );
         }
         if skipped > self.skipped {
             tracing::error!(
@@ -146,10 +172,22 @@ impl HostCache {
         self.skipped = skipped;
     }
 
-    /// Returns a name that is due for a lookup and marks it as in flight.
+    /// Returns a name that is due for a lookup and marks it as in flight. The owner with the fewest lookups in flight goes
+    /// first, because an owner decides whether its names are ever answered.
     fn next_due(&mut self, now: Instant) -> Option<Arc<str>> {
-        let due = |entry: &HostEntry| entry.due.is_some_and(|due| due <= now);
-        let (name, entry) = self.by_name.iter_mut().find(|(_, entry)| due(entry))?;
+        let mut by_group = BTreeMap::<usize, usize>::new();
+        let mut by_member = BTreeMap::<usize, usize>::new();
+        let in_flight = self.by_name.values().filter(|entry| entry.due.is_none());
+        for owner in in_flight.flat_map(|entry| &entry.owners) {
+            *by_group.entry(owner.group).or_default() += 1;
+            *by_member.entry(owner.member).or_default() += 1;
+        }
+
+        let load = |owner: &NameOwner| (by_group.get(&owner.group), by_member.get(&owner.member));
+        let due =
+            self.by_name.iter_mut().filter(|(_, entry)| entry.due.is_some_and(|due| due <= now));
+        let (name, entry) =
+            due.min_by_key(|(_, entry)| (entry.owners.iter().map(load).min(), entry.due))?;
         entry.due = None;
         Some(name.clone())
     }

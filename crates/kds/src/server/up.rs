@@ -149,7 +149,7 @@ impl ToGlobalStream {
             changed = self.global.snapshots.changed() => {
                 return changed.map(|()| true).map_err(|_| shutting_down());
             }
-            response = self.responses.message() => response?,
+            response = self.global.decoding.next(&self.guard.hello.zone, &mut self.responses) => response.transpose()?,
         };
         let Some(response) = response else { return Ok(false) };
 
@@ -183,7 +183,7 @@ impl ToGlobalStream {
 }
 
 /// Runs work that can take seconds without holding up Raft or the other zones.
-fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::current().runtime_flavor() {
         // The simulation has a single thread.
         RuntimeFlavor::CurrentThread => work(),

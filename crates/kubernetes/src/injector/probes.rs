@@ -13,6 +13,9 @@ const HOOK_TIMEOUT_SECONDS: u64 = 3600;
 /// The default of `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_SECONDS: u64 = 30;
 
+/// Each hook repeats the secret, which should be a UUID.
+const MAX_SECRET_BYTES: usize = 64;
+
 /// The places in a container that may hold a request to it.
 const HANDLERS: [&str; 5] = [
     "/startupProbe",
@@ -28,13 +31,15 @@ const HANDLERS: [&str; 5] = [
 /// Hooks have side effects, so their paths contain `secret`.
 ///
 /// # Errors
-/// Fails if a port is unknown or is the agent's own.
+/// Fails if a port is unknown or is the agent's own, or if the secret is too long.
 pub(super) fn rewrite(
     pod: &mut Value,
     agent_port: u16,
     waits_for_drain: bool,
     secret: &str,
 ) -> Result<Vec<Value>> {
+    ensure!(secret.len() <= MAX_SECRET_BYTES, "the review's uid exceeds {MAX_SECRET_BYTES} bytes");
+
     let is_server = matches!(text(&pod["spec"]["restartPolicy"]), "" | "Always");
     let grace = pod["spec"]["terminationGracePeriodSeconds"].as_u64();
     let drain_seconds =
@@ -105,4 +110,16 @@ fn take_request(handler: &mut Value, ports: &[Value]) -> Result<Option<Value>> {
         "headers": headers.collect::<Value>(),
         "timeout": handler["timeoutSeconds"].as_u64().unwrap_or(HOOK_TIMEOUT_SECONDS),
     })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_secret_that_would_inflate_the_hooks() {
+        let with_secret = |bytes| rewrite(&mut json!({}), PROBE_PORT, false, &"a".repeat(bytes));
+        assert!(with_secret(MAX_SECRET_BYTES).is_ok());
+        assert!(with_secret(MAX_SECRET_BYTES + 1).is_err());
+    }
 }

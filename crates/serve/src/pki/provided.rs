@@ -145,6 +145,18 @@ fn parse_key(pem: &[u8]) -> Option<KeyPair> {
     }
 }
 
+/// Returns whether rcgen can name the first certificate as an issuer. It panics on some subjects that it can parse.
+pub(super) fn has_encodable_subject(pem: &str) -> bool {
+    let Ok(der) = CertificateDer::from_pem_slice(pem.as_bytes()) else { return false };
+    let Ok((_, certificate)) = parse_x509_certificate(&der) else { return false };
+    certificate.subject().iter_attributes().all(|attribute| {
+        let arcs = Vec::from_iter(attribute.attr_type().iter().into_iter().flatten());
+        let is_printable = attribute.attr_value().tag() == Tag::PrintableString;
+        matches!(arcs[..], [0..=2, 0..40, ..])
+            && !(is_printable && attribute.as_slice().contains(&b'?'))
+    })
+}
+
 /// Converts the subject. Returns `None` if rcgen cannot reproduce it, because issued certificates
 /// would then name an untrusted issuer.
 fn subject(certificate: &X509Certificate<'_>) -> Option<DistinguishedName> {

@@ -38,17 +38,26 @@ impl World {
         if self.host_refs.len() <= limit {
             return self.dns_names();
         }
-        let owner = |key: &Key| match self.ingresses.get(key) {
-            Some(ingress) => Some(&*ingress.zone),
-            None => self.meshes.get(key.mesh())?.dataplanes.get(key)?.services().next(),
-        };
         let mut all: Vec<_> = self.host_refs.iter().collect();
         all.sort_by_key(|(_, name)| !self.hosts.contains_key(name));
-        let all = fair_order(all, 1, |&(key, _)| ((key.mesh(), owner(key)), 1));
+        let all = fair_order(all, 1, |&(key, _)| ((key.mesh(), self.dns_name_owner(key)), 1));
         let all = fair_order(all, 1, |&(key, _)| (key.mesh(), 1));
         let mut seen = BTreeSet::new();
         let names = all.into_iter().map(|(_, name)| name).filter(|name| seen.insert(*name));
         names.take(limit).cloned().collect()
+    }
+
+    /// Returns each proxy that has a DNS name as an address, with that name.
+    pub fn dns_name_users(&self) -> impl Iterator<Item = (&Key, &Arc<str>)> {
+        self.host_refs.iter().map(|(key, name)| (key, name))
+    }
+
+    /// Returns the service or, for an ingress, the zone that is charged for a proxy's DNS names.
+    pub fn dns_name_owner(&self, key: &Key) -> Option<&str> {
+        match self.ingresses.get(key) {
+            Some(ingress) => Some(&ingress.zone),
+            None => self.meshes.get(key.mesh())?.dataplanes.get(key)?.services().next(),
+        }
     }
 
     /// Returns the DNS results received so far.

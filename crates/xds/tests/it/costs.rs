@@ -881,6 +881,38 @@ fn egress_charges_each_external_service_for_the_cas_of_its_mesh() {
 }
 
 #[test]
+fn undoing_an_unconfirmed_move_keeps_the_permissions_of_both_servers() {
+    let mut proxy = Proxy::new(Key::new(Kind::ZoneEgress, "", "edge"), cases::ZONE.into());
+    let mut session = Session::new();
+    let mut move_to = |address: &str, caller: &str| {
+        let egress = json!({"type": "ZoneEgress", "name": "edge", "networking": {"address": "10.1.0.2", "port": 80}});
+        let service =
+            json!({"match": {"port": 80}, "endpoints": [{"address": address, "port": 80}]});
+        let permission = json!({
+            "targetRef": {"kind": "MeshExternalService", "name": "partner"},
+            "from": [{"targetRef": {"kind": "MeshService", "name": caller}, "default": {"action": "Allow"}}],
+        });
+        let world = world([
+            mtls_mesh(),
+            egress,
+            policy("MeshExternalService", "partner", service),
+            policy("MeshTrafficPermission", "partner", permission),
+        ]);
+
+        let configured = higuma_xds::configure(&world, &proxy, cases::identity());
+        let (_, listener) = configured.config.listeners.first_key_value().unwrap();
+        let listener = String::from_utf8_lossy(&listener.any().value).into_owned();
+        session.on_config(configured.config, world.versions());
+        proxy.moves.update(&configured.dependencies.state, None, &session);
+        Vec::from_iter(["alice", "carol"].into_iter().filter(|name| listener.contains(name)))
+    };
+
+    assert_eq!(move_to("192.0.2.1", "alice"), ["alice"]);
+    assert_eq!(move_to("192.0.2.2", "carol"), ["alice", "carol"]);
+    assert_eq!(move_to("192.0.2.1", "alice"), ["alice", "carol"]);
+}
+
+#[test]
 fn repeated_ciphers_add_nothing_to_an_egress() {
     let egress = |count| {
         let conf = json!({"tlsCiphers": vec!["ECDHE-ECDSA-AES128-GCM-SHA256"; count]});

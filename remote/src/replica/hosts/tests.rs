@@ -185,3 +185,22 @@ fn clamps_ttl() {
         assert_eq!(names.hosts()[&host], [] as [IpAddr; 0]);
     }
 }
+
+#[test]
+fn unanswered_names_of_one_service_do_not_starve_another() {
+    let proxy = |service: &str, number: usize| {
+        let name = format!("{service}-{number}");
+        dataplane(&name)
+            .address(&format!("{name}.example.com"))
+            .tag("kuma.io/service", service)
+            .inbound(80)
+            .resource(Owner::zone("east"), 1)
+    };
+    let mut resources = vec![mesh("default").resource(Owner::Global, 1), proxy("web", 1)];
+    resources.extend((0..100).map(|number| proxy("evil", number)));
+
+    let mut names = HostCache::default();
+    names.update(&World::new("east", Loopback::Denied, &snapshot(resources)));
+    assert_eq!(names.next_due(Instant::now()).as_deref(), Some("evil-0.example.com"));
+    assert_eq!(names.next_due(Instant::now()).as_deref(), Some("web-1.example.com"));
+}

@@ -76,3 +76,29 @@ fn rejects_invalid_cas_without_leaking_pem() {
         assert!(message.contains(expected) && !message.contains("-----"), "{expected}: {message}");
     }
 }
+
+#[test]
+fn ca_with_a_corrupted_subject_signs_or_is_rejected() {
+    let mut params = CertificateParams::default();
+    params
+        .distinguished_name
+        .push(DnType::CommonName, DnValue::PrintableString("name".try_into().unwrap()));
+    let ca = Authority::self_signed(KeyPair::generate().unwrap(), params).unwrap();
+    let original = pem::parse(ca.certificate_pem()).unwrap().into_contents();
+    let text = original.windows(4).rposition(|bytes| bytes == b"name").unwrap();
+
+    let mut accepted = 0;
+    // The attribute's OID, and the tag, length and first character of its value.
+    for index in text - 5..=text {
+        for byte in 0..=u8::MAX {
+            let mut der = original.clone();
+            der[index] = byte;
+            let pem = pem::encode(&pem::Pem::new("CERTIFICATE", der));
+            if let Ok(stored) = Authority::from_pem(&pem, &ca.key_pem()) {
+                stored.subordinate("zone", DAY).unwrap();
+                accepted += 1;
+            }
+        }
+    }
+    assert!(accepted > 0);
+}
