@@ -293,7 +293,10 @@ mod tests {
         let mut shared = run.join(async move { failure() });
         assert_eq!(*shared.wait_for(Option::is_some).await.unwrap(), Some(Ok(())));
 
-        sleep(2 * REUSE_TIME).await;
+        tokio::time::advance(2 * REUSE_TIME).await;
+        while run.outcome.sender_count() > 1 {
+            tokio::task::yield_now().await;
+        }
         let mut next = run.join(async move { failure() });
         assert_eq!(*next.wait_for(Option::is_some).await.unwrap(), Some(failure()));
     }
