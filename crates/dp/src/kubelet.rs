@@ -85,7 +85,7 @@ struct SharedRun {
 }
 
 impl SharedRun {
-    /// Returns the outcome of the current run. If there is none, starts `probe`.
+    /// Subscribes to the result of the in-flight probe, or else starts `probe`.
     fn join(
         &mut self,
         probe: impl Future<Output = Outcome> + Send + 'static,

@@ -161,7 +161,7 @@ const MAX_LEAVING: usize = 4096;
 
 /// Maximum retained reports, several times the proxies of a large zone.
 const MAX_REPORTS: usize = 16_384;
-/// This many inbounds take about 3 KiB, and count as a further report.
+/// This many inbounds count as a further report.
 const INBOUNDS_PER_REPORT: usize = 32;
 
 /// The last report of each agent. Kept independently of streams, because a report may precede the

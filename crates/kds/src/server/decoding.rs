@@ -1,4 +1,4 @@
-//! Limits the time that a node spends on decoding one zone's messages. A few compressed kilobytes can take a second.
+//! Limits the time that a node spends on decoding one zone's messages. A few compressed kilobytes can expand to 10 MiB.
 
 use std::collections::HashMap;
 use std::future::poll_fn;

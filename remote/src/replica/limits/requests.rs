@@ -34,7 +34,7 @@ const MAX_MESSAGE_BYTES: usize = 4 << 20;
 /// times that once decoded.
 const MAX_FIELDS: usize = 4 * MAX_NAMES;
 
-/// A request with up to this many names takes less than a millisecond.
+/// A request with up to this many names is handled on one of the runtime's workers.
 const MAX_QUICK_NAMES: usize = 2048;
 
 /// Fits the largest document and the rest of Envoy's node information.

@@ -12,7 +12,7 @@ use higuma_serve::Turns;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// An ordinary request takes less CPU time between two waits, and is never delayed.
+/// The CPU time of each poll that is not charged.
 const FREE_CPU_TIME: Duration = Duration::from_millis(2);
 /// Beyond that, a group gets one part in this many of a core.
 const CORE_SHARES: u32 = 4;
