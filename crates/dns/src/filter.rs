@@ -3,24 +3,28 @@
 //! Names are resolved as for any other process of the host. For a
 //! [`FilteredName`], local addresses are omitted from the very answer that Envoy connects to, so a
 //! record that changes between two lookups gains nothing.
+//!
+//! It uses TCP. Envoy asks for the names of all meshes at once, which would overflow the buffer of a UDP socket.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use hickory_proto::op::{Message, MessageType, Metadata, ResponseCode};
+use futures::StreamExt as _;
+use hickory_proto::op::{Message, Metadata, ResponseCode};
 use hickory_proto::rr::{RData, Record, RecordType};
 use higuma_model::capability::is_local_address;
 use higuma_model::hostname::{FilteredName, MAX_FILTERED_ADDRESSES};
-use tokio::net::UdpSocket;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
+use tokio_util::codec::LengthDelimitedCodec;
 
-use crate::reply;
+use crate::{reply, tcp};
 
 /// Each lookup blocks a thread, for seconds while a name server is down. One domain must not hold up the
 /// rest of its mesh, and one mesh must not hold up the others at an egress.
@@ -28,6 +32,10 @@ const DOMAIN_LIMITS: Limits = Limits { lookups: 8, queries: 512 };
 const MESH_LIMITS: Limits = Limits { lookups: 64, queries: 2048 };
 /// Envoy has retried a query by then.
 const MAX_WAIT: Duration = Duration::from_secs(5);
+/// Envoy uses one, and only while it has queries.
+const MAX_CONNECTIONS: usize = 16;
+/// The unanswered queries of a connection.
+const MAX_QUERIES: usize = 16 * MESH_LIMITS.queries;
 const MAX_QUERY_BYTES: usize = 1232;
 /// Envoy refreshes names at its own interval.
 const TTL_S: u32 = 5;
@@ -65,27 +73,47 @@ impl FilteringResolver {
         Arc::new(Self { pools: Mutex::default(), on_filtered: Box::new(on_filtered) })
     }
 
-    /// Serves `socket` until the future is dropped.
-    pub async fn serve(self: Arc<Self>, socket: UdpSocket) -> Infallible {
-        let socket = Arc::new(socket);
-        let mut buffer = [0; MAX_QUERY_BYTES];
-        let mut queries = JoinSet::new();
+    /// Serves `listener` until the future is dropped.
+    pub async fn serve(self: Arc<Self>, listener: TcpListener) -> Infallible {
+        let mut connections = JoinSet::new();
+        let mut by_age = VecDeque::<AbortHandle>::new();
         loop {
-            let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
-            let Ok(query) = Message::from_vec(&buffer[..length]) else { continue };
-
-            while queries.try_join_next().is_some() {}
-            if query.metadata.message_type != MessageType::Query {
-                continue;
+            let (stream, _) = tcp::accept(&listener).await;
+            while connections.try_join_next().is_some() {}
+            by_age.retain(|connection| !connection.is_finished());
+            if by_age.len() == MAX_CONNECTIONS
+                && let Some(oldest) = by_age.pop_front()
+            {
+                oldest.abort();
             }
+            by_age.push_back(connections.spawn(self.clone().serve_connection(stream)));
+        }
+    }
 
-            let resolver = self.clone();
-            let socket = socket.clone();
-            queries.spawn(async move {
-                let response = resolver.respond(query).await.to_vec().unwrap_or_default();
-                // Envoy retries if the response is lost.
-                drop(socket.send_to(&response, client).await);
-            });
+    /// Sends each response as soon as it is known, so that a slow name delays no other (RFC 7766, section 6.2.1.1).
+    async fn serve_connection(self: Arc<Self>, stream: TcpStream) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        let mut messages = LengthDelimitedCodec::builder()
+            .length_field_type::<u16>()
+            .max_frame_length(MAX_QUERY_BYTES)
+            .new_read(stream);
+
+        let mut queries = JoinSet::<Message>::new();
+        loop {
+            tokio::select! {
+                biased;
+                Some(response) = queries.join_next() => {
+                    let response = response?.to_vec().map_err(io::Error::other)?;
+                    tcp::send(messages.get_mut(), &response).await?;
+                }
+                message = messages.next(), if queries.len() < MAX_QUERIES => {
+                    let Some(message) = message else { return Ok(()) };
+                    // The other queries on this connection may belong to other meshes.
+                    let Ok(query) = Message::from_vec(&message?) else { continue };
+                    let resolver = self.clone();
+                    queries.spawn(async move { resolver.respond(query).await });
+                }
+            }
         }
     }
 
@@ -201,11 +229,14 @@ mod tests {
 
     use super::*;
 
-    async fn addresses(name: &str) -> Vec<String> {
+    fn query(name: &str) -> Message {
         let mut query = Message::query();
         query.queries.push(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
+        query
+    }
 
-        let response = FilteringResolver::new(|_, _| {}).respond(query).await;
+    async fn addresses(name: &str) -> Vec<String> {
+        let response = FilteringResolver::new(|_, _| {}).respond(query(name)).await;
         assert_eq!(response.metadata.response_code, ResponseCode::NoError);
         response.answers.iter().map(|record| record.data.to_string()).collect()
     }
@@ -226,6 +257,31 @@ mod tests {
         }
         assert!(resolver.slots("fast.test", "a").await.is_err());
         assert!(resolver.slots("next.slow.test", "b").await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn answers_a_burst_while_an_earlier_query_waits() {
+        const BURST: usize = 500;
+        let resolver = FilteringResolver::new(|_, _| {});
+        let mut running = Vec::new();
+        for _ in 0..DOMAIN_LIMITS.lookups {
+            running.push(resolver.slots("slow.test", "").await.unwrap());
+        }
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut server = JoinSet::new();
+        server.spawn(resolver.serve(listener));
+
+        for name in ["slow.test"].into_iter().chain(["192.0.2.1"; BURST]) {
+            tcp::send(&mut stream, &query(name).to_vec().unwrap()).await.unwrap();
+        }
+        let mut answers = Vec::new();
+        while answers.iter().sum::<usize>() < BURST {
+            let response = Message::from_vec(&tcp::receive(&mut stream).await.unwrap()).unwrap();
+            answers.push(response.answers.len());
+        }
+        assert_eq!(answers[0], 1);
     }
 
     #[tokio::test]

@@ -42,14 +42,7 @@ pub(crate) async fn serve(listener: TcpListener, name_server: Arc<impl Responder
     let mut by_client = BTreeMap::<IpAddr, VecDeque<AbortHandle>>::new();
     let mut connections = JoinSet::new();
     loop {
-        let (stream, from) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::debug!(%error, "failed to accept DNS connection");
-                tokio::time::sleep(ACCEPT_BACKOFF).await;
-                continue;
-            }
-        };
+        let (stream, from) = accept(&listener).await;
         while connections.try_join_next().is_some() {}
         by_client.retain(|_, open| {
             open.retain(|task| !task.is_finished());
@@ -71,6 +64,17 @@ pub(crate) async fn serve(listener: TcpListener, name_server: Arc<impl Responder
             tracing::trace!(%from, ?result, "DNS connection closed");
         });
         by_client.entry(client).or_default().push_back(task);
+    }
+}
+
+/// Returns the next connection, retrying after errors.
+pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => tracing::debug!(%error, "failed to accept DNS connection"),
+        }
+        tokio::time::sleep(ACCEPT_BACKOFF).await;
     }
 }
 

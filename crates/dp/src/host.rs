@@ -10,7 +10,7 @@ use higuma_dns::FilteringResolver;
 use higuma_model::capability::{is_local_address, is_local_host};
 use higuma_model::{Capabilities, Capability, printable};
 use higuma_serve::{LogRateLimiter, Tasks};
-use tokio::net::UdpSocket;
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) const DEFAULT_CAPABILITIES: Capabilities =
@@ -49,9 +49,9 @@ pub(crate) async fn start_resolver(
         return Ok(None);
     }
 
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await;
-    let socket = socket.context("failed to bind a loopback port for Envoy's DNS queries")?;
-    let address = socket.local_addr()?;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
+    let listener = listener.context("failed to bind a loopback port for Envoy's DNS queries")?;
+    let address = listener.local_addr()?;
 
     let limiter = LogRateLimiter::default();
     let resolver = FilteringResolver::new(move |name, ip| {
@@ -65,7 +65,7 @@ pub(crate) async fn start_resolver(
         });
     });
     tasks.spawn("resolver", async move {
-        done.run_until_cancelled(resolver.serve(socket)).await;
+        done.run_until_cancelled(resolver.serve(listener)).await;
         Ok(())
     });
     Ok(Some(address))

@@ -23,7 +23,7 @@ impl prost::Name for Hostname {
 
 const FILTERED_SUFFIX: &str = ".higuma";
 
-/// How many addresses an agent returns for a [`filtered_name`]. They fit in the payload that Envoy advertises.
+/// How many addresses an agent returns for a [`filtered_name`]. Each takes memory in Envoy.
 pub const MAX_FILTERED_ADDRESSES: usize = 32;
 
 /// Returns the name under which Envoy resolves a `host` of a mesh that must not lead to a local address.

@@ -107,7 +107,7 @@ fn dns_resolver(address: SocketAddr) -> Value {
         "typedConfig": {
             "@type": "type.googleapis.com/envoy.extensions.network.dns_resolver.cares.v3.CaresDnsResolverConfig",
             "resolvers": [{"socketAddress": {"address": address.ip(), "portValue": address.port()}}],
-            "dnsResolverOptions": {"noDefaultSearchDomain": true},
+            "dnsResolverOptions": {"noDefaultSearchDomain": true, "useTcpForDnsLookups": true},
         },
     })
 }
