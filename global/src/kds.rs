@@ -1,5 +1,7 @@
 //! The KDS listener that zones connect to.
 
+mod scheduling;
+
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
@@ -73,10 +75,12 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let limit = middleware::from_fn_with_state(Arc::<Calls>::default(), limit_calls);
-    let routes = authn::layer(routes.prepare().into_axum_router().layer(limit), authenticator);
+    let routes = scheduling::layer(routes.prepare().into_axum_router());
+    let routes = authn::layer(routes.layer(limit), authenticator);
     let server = HttpServer::new(listener, routes)
         .authenticated_by_transport()
         .max_streams(MAX_STREAMS)
+        .turns_by_address()
         .adaptive_window()
         .pings(KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT)
         .unacknowledged_timeout(SILENCE_TIMEOUT);

@@ -97,7 +97,8 @@ impl ZoneRegistry {
             Audience::None => resource.size() / UNSHARED_DISCOUNT,
             _ => resource.size(),
         };
-        let changes = change_cost(batch.upserts.iter().map(cost).sum());
+        let removals = batch.removed.iter().map(|key| key.mesh().len() + key.name().len());
+        let changes = change_cost(batch.upserts.iter().map(cost).chain(removals).sum());
         self.throttle.charge(zone, changes, self.quotas.changes_per_minute(QuotaScope::Zone, zone));
     }
 

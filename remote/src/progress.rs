@@ -16,7 +16,7 @@ use higuma_kds::inbox::{CredentialNotice, Laggard, ZoneReport};
 use higuma_model::spec::Presence;
 use higuma_model::{Key, Role, Snapshot};
 use higuma_rest::expiry::Expiry;
-use higuma_rest::{self as rest, ProxyProgress};
+use higuma_rest::{self as rest, ProxyLookup, ProxyProgress};
 use higuma_xds::Versions;
 use tokio::sync::watch;
 
@@ -95,21 +95,23 @@ impl rest::Progress for LocalProgress {
         })
     }
 
-    fn proxy(&self, key: &Key, _: &str) -> Option<ProxyProgress> {
-        // Read the snapshot before locking the proxies, as reports do. The opposite order could
-        // deadlock.
-        let local = self.zone.store.snapshot().version();
-        let proxies = self.zone.acks.proxies();
-        let Some(proxy) = proxies.get(key) else {
-            drop(proxies);
-            return self.peer_proxy_progress(key);
-        };
-        let applied = proxies.applied(proxy);
-        Some(ProxyProgress {
-            version: applied.map_or(0, |applied| policy_version(&self.zone.role, applied)),
-            up_to_date: applied.is_some_and(|applied| applied.local >= local),
-            reason: proxy.faults.first().cloned(),
-        })
+    fn proxies(&self, _: &str) -> Option<ProxyLookup<'_>> {
+        Some(Box::new(|key| {
+            // Read the snapshot before locking the proxies, as reports do. The opposite order could
+            // deadlock.
+            let local = self.zone.store.snapshot().version();
+            let proxies = self.zone.acks.proxies();
+            let Some(proxy) = proxies.get(key) else {
+                drop(proxies);
+                return self.peer_proxy_progress(key);
+            };
+            let applied = proxies.applied(proxy);
+            Some(ProxyProgress {
+                version: applied.map_or(0, |applied| policy_version(&self.zone.role, applied)),
+                up_to_date: applied.is_some_and(|applied| applied.local >= local),
+                reason: proxy.faults.first().cloned(),
+            })
+        }))
     }
 
     fn credential_notices(&self, zone: &str) -> Vec<Notice> {

@@ -188,12 +188,12 @@ export const page = ({ query }) => ({ size: PAGE_SIZE, offset: Math.max(0, parse
 
 export function pager(route, { total, items }) {
   const { offset } = page(route);
-  if (total <= PAGE_SIZE && offset === 0) return null;
+  if (total <= items.length && offset === 0) return null;
   const step = (text, to) => h("a.button", attrs({ href: withQuery(route, { offset: to || "" }), "data-key": text }), text);
   return h("nav.pager", attrs({ "aria-label": "Pages" }),
     muted(items.length ? `${offset + 1}–${offset + items.length} of ${total.toLocaleString("en")}` : `${total} in total`),
     offset > 0 && step("Previous", Math.max(0, offset - PAGE_SIZE)),
-    offset + PAGE_SIZE < total && step("Next", offset + PAGE_SIZE));
+    offset + items.length < total && step("Next", offset + items.length));
 }
 
 /** Shows one of several `[id, title, render]` panels, selected by the parameter `tab`. */

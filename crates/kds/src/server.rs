@@ -3,7 +3,6 @@
 //! Each stream is driven by polling its responses, so the caller's
 //! gRPC server owns all streams.
 
-mod decoding;
 mod down;
 mod log_limiter;
 mod services;
@@ -57,7 +56,6 @@ struct SyncService {
     next_stream_id: Arc<AtomicU64>,
     log_limiter: LogRateLimiter,
     writers: Arc<up::Writers>,
-    decoding: Arc<decoding::DecodingTime>,
 }
 
 /// Returns the KDS routes. Canceling `stop` closes all streams with a status that makes zones fail
@@ -82,7 +80,6 @@ pub fn server(
         next_stream_id,
         log_limiter,
         writers: Arc::default(),
-        decoding: Arc::default(),
     };
     let sync = KdsSyncServiceServer::new(global)
         .accept_compressed(CompressionEncoding::Gzip)

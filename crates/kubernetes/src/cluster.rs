@@ -16,14 +16,14 @@ pub(crate) struct Table<T> {
     pub(crate) cluster: Option<Arc<str>>,
     pub(crate) items: OrdMap<ObjectKey, Arc<T>>,
     /// The objects that exist, but that their namespace has no room for. What is stored for them is kept.
-    /// The values are the cluster IPs of Services.
+    /// The values are the IPs of pods and Services.
     pub(crate) omitted: OrdMap<ObjectKey, Vec<IpAddr>>,
 }
 
 /// What is known of one object.
 pub(crate) enum Entry<T> {
     Absent,
-    Omitted { cluster_ips: Vec<IpAddr> },
+    Omitted { addresses: Vec<IpAddr> },
     Held(T),
 }
 
@@ -62,7 +62,7 @@ impl<T: PartialEq> Table<T> {
     pub(crate) fn set(&mut self, key: ObjectKey, entry: Entry<T>) -> bool {
         let is_same = match &entry {
             Entry::Absent => !self.items.contains_key(&key) && !self.omitted.contains_key(&key),
-            Entry::Omitted { cluster_ips } => self.omitted.get(&key) == Some(cluster_ips),
+            Entry::Omitted { addresses } => self.omitted.get(&key) == Some(addresses),
             Entry::Held(item) => self.items.get(&key).is_some_and(|held| **held == *item),
         };
         if is_same {
@@ -73,8 +73,8 @@ impl<T: PartialEq> Table<T> {
         self.omitted.remove(&key);
         match entry {
             Entry::Absent => {}
-            Entry::Omitted { cluster_ips } => {
-                self.omitted.insert(key, cluster_ips);
+            Entry::Omitted { addresses } => {
+                self.omitted.insert(key, addresses);
             }
             Entry::Held(item) => {
                 self.items.insert(key, Arc::new(item));
@@ -84,7 +84,10 @@ impl<T: PartialEq> Table<T> {
     }
 
     /// Returns the objects that are omitted either now or in `before`.
-    fn changed_omissions<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a ObjectKey> {
+    pub(crate) fn changed_omissions<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = &'a ObjectKey> {
         before.omitted.diff(&self.omitted).map(|item| match item {
             DiffItem::Add(key, _)
             | DiffItem::Remove(key, _)
@@ -145,6 +148,13 @@ impl Cluster {
         let held = self.services.get(namespace, name).map(|service| &service.addresses);
         let omitted = || self.services.omitted.get(&(namespace.into(), name.into()));
         held.or_else(omitted).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the primary IP of a pod, even if it is omitted.
+    pub(crate) fn pod_address(&self, namespace: &str, name: &str) -> Option<IpAddr> {
+        let held = self.pods.get(namespace, name).map(|pod| &pod.addresses);
+        let omitted = || self.pods.omitted.get(&(namespace.into(), name.into()));
+        held.or_else(omitted)?.first().copied()
     }
 
     /// Returns whether the namespaces are unchanged, and with them the service names that each may use.

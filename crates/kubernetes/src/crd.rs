@@ -18,6 +18,9 @@ pub(crate) fn kinds() -> impl Iterator<Item = Kind> {
     Kind::ALL.into_iter().filter(is_custom)
 }
 
+/// The field that makes a change of labels increment an object's generation, which `kubectl wait` relies on.
+pub(crate) const LABELS_GENERATION: &str = "labelsGeneration";
+
 /// Returns all definitions as a YAML stream.
 pub fn crds() -> String {
     let all = kinds().map(for_kind).chain([container_patch()]);
@@ -45,6 +48,8 @@ fn for_kind(kind: Kind) -> Value {
             .for_each(|all| all.retain(|it, _| !envelope.contains(&&**it)));
         properties["spec"] = json!({"type": "object", "properties": fields, ANY: true});
     }
+    properties[LABELS_GENERATION] = json!({"type": "integer",
+        "description": "The generation in which the labels last changed. The injector sets it."});
     properties["status"] = json!({"type": "object", ANY: true,
         "description": "The conditions Accepted and Converged, which the control plane sets."});
     let root =

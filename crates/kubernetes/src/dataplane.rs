@@ -132,10 +132,13 @@ impl Cluster {
             }
 
             let reason = omission("the pod", &identity.namespace, Metric::Storage);
-            return match stored.and_then(stored_proxy) {
-                Some(proxy) => Ok(PodProxy { problems: vec![reason], ..proxy }),
-                None => Err(PodError::Pending(reason)),
+            let Some(mut proxy) = stored.and_then(stored_proxy) else {
+                return Err(PodError::Pending(reason));
             };
+            if let Some(address) = self.pod_address(&identity.namespace, &identity.name) {
+                proxy.document.spec["networking"]["address"] = address.to_string().into();
+            }
+            return Ok(PodProxy { problems: vec![reason], ..proxy });
         }
 
         let pod = self.pods.get(&identity.namespace, &identity.name);
@@ -188,6 +191,15 @@ impl Cluster {
         dataplane.services().any(|service| !self.may_provide(namespace, service))
     }
 
+    /// Returns whether a stored Dataplane has an address that its pod has released, and that any other may get.
+    pub fn has_released_address(&self, stored: &Resource) -> bool {
+        let Some((name, namespace)) = stored.key.name().rsplit_once('.') else { return false };
+        let Some(address) = self.pod_address(namespace, name) else { return false };
+        let Ok(dataplane) = stored.decode::<Dataplane>() else { return false };
+        self.uid().is_some_and(|uid| stored.source_cluster() == Some(uid))
+            && dataplane.networking.address.parse() != Ok(address)
+    }
+
     /// Returns the proxies that may be defined differently than in `before`.
     pub fn changed_proxies(&self, before: &Self) -> BTreeSet<Key> {
         let mut proxies = BTreeSet::new();
@@ -197,6 +209,12 @@ impl Cluster {
             proxies.extend(pods.into_iter().flatten().flat_map(|pod| keys(&name, pod)));
         }
         proxies
+    }
+
+    /// Returns the names of the proxies whose pods changed while the zone had no room for them. Their meshes are unknown.
+    pub fn changed_omitted_proxies(&self, before: &Self) -> BTreeSet<String> {
+        let pods = self.pods.changed_omissions(&before.pods);
+        pods.map(|(namespace, name)| format!("{name}.{namespace}")).collect()
     }
 
     /// Returns whether a stored proxy belongs to a pod that this cluster no longer has.
@@ -290,10 +308,11 @@ impl Builder<'_> {
             (POD_UID_LABEL, uid),
             ("k8s.kuma.io/service-account", service_account),
             ("kuma.io/workload", service_account),
-            (VERIFIED_ACCOUNT_LABEL, service_account),
         ];
         let computed = computed.into_iter().filter(|(_, value)| value.len() <= MAX_LABEL_BYTES);
         all.extend(computed.map(|(key, value)| (key.to_owned(), value.clone())));
+        // The pod's SPIFFE ID needs it, however long it is.
+        all.insert(VERIFIED_ACCOUNT_LABEL.to_owned(), service_account.clone());
         all
     }
 

@@ -50,6 +50,8 @@ pub trait Target: Send + Sync {
 /// What the proxies have applied.
 #[derive(Debug, Default)]
 pub struct Applied {
+    /// The only zone whose proxies are known, unless this is the global control plane.
+    pub zone: Option<Arc<str>>,
     /// The highest version that all of them have.
     pub version: u64,
     /// The same for the proxies of each mesh.

@@ -21,11 +21,11 @@ use higuma_serve::{ClientAuth, HttpServer, Json, Tasks, Transport, flags, listen
 use kube::Client;
 use kube::api::DynamicObject;
 use kube::core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::api::{self, Type, split, text};
-use crate::objects::{DISABLE_MTLS, Namespace, Retained as _};
+use crate::objects::{ALLOWED_SERVICES, DISABLE_MTLS, Namespace, Retained as _};
 use crate::placement::{NamespaceFlags, Placement, describe};
 use crate::{CONTROL_PLANE_SERVICE, crd, desired};
 use certificates::Issuer;
@@ -124,6 +124,8 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         let routes = Router::new()
             .route("/inject", post(inject))
             .route("/validate", post(validate))
+            .route("/labels", post(increment_generation))
+            .route("/allowed-services", post(deny_service_names))
             .route("/workload", post(check_workload))
             .layer(middleware::from_fn_with_state(limits::Limits::new(), limits::enforce))
             .route("/ready", get(async || "ready\n"))
@@ -216,6 +218,26 @@ async fn check_workload(review: Review) -> Review {
         let warnings =
             warnings.unwrap_or_else(|error| vec![format!("pods will be rejected: {error:#}")]);
         Ok((Default::default(), warnings))
+    })
+    .await
+}
+
+/// Marks the conditions of an object as outdated. The API server calls it when the labels change.
+async fn increment_generation(review: Review) -> Review {
+    respond(review, async |request, _| {
+        let previous = request.old_object.as_ref().and_then(|old| old.metadata.generation);
+        let next = previous.unwrap_or_default().saturating_add(1);
+        let patch = json_patch::diff(&json!({}), &json!({crd::LABELS_GENERATION: next}));
+        Ok((patch, Vec::new()))
+    })
+    .await
+}
+
+/// The API server calls it only for users who may not grant service names. A RoleBinding can let a tenant edit its own
+/// Namespace.
+async fn deny_service_names(review: Review) -> Review {
+    respond(review, async |_, _| {
+        Err(anyhow!("only a user who may patch all namespaces can set {ALLOWED_SERVICES}: ask a cluster administrator"))
     })
     .await
 }

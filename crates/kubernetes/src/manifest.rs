@@ -70,7 +70,9 @@ pub fn read(value: Value) -> Form {
         other => universal.extend(other.map(|spec| ("spec".to_owned(), spec))),
     }
     // Drop the fields added by Kubernetes and its controllers.
-    ["apiVersion", "kind", "status"].iter().for_each(|name| drop(fields.remove(*name)));
+    for name in ["apiVersion", "kind", "status", crate::crd::LABELS_GENERATION] {
+        fields.remove(name);
+    }
     universal.extend(fields);
     Form::Kubernetes(Value::Object(universal))
 }

@@ -35,7 +35,7 @@ pub(crate) trait Retained: Sized + PartialEq + Send + Sync + 'static {
 
     /// Returns what to hold instead if the namespace has no room for the object.
     fn into_placeholder(self, _reason: String) -> Entry<Self> {
-        Entry::Omitted { cluster_ips: Vec::new() }
+        Entry::Omitted { addresses: Vec::new() }
     }
 
     fn key(object: &DynamicObject) -> ObjectKey {
@@ -115,6 +115,10 @@ impl Pod {
 }
 
 impl Retained for Pod {
+    fn into_placeholder(self, _reason: String) -> Entry<Self> {
+        Entry::Omitted { addresses: self.addresses }
+    }
+
     fn cost(&self) -> Option<Cost> {
         Some(Cost {
             metric: Metric::Storage,
@@ -216,7 +220,7 @@ pub(crate) fn protocol(name: &str) -> Option<&'static str> {
 
 impl Retained for Service {
     fn into_placeholder(self, _reason: String) -> Entry<Self> {
-        Entry::Omitted { cluster_ips: self.addresses }
+        Entry::Omitted { addresses: self.addresses }
     }
 
     fn cost(&self) -> Option<Cost> {

@@ -60,6 +60,10 @@ impl Outcome {
     pub(crate) fn conditions(&self, applied: &Applied, now: &str) -> Value {
         let stored = (true, "Stored", "");
         let skipped = self.key.as_ref().and_then(|key| applied.skipped.get(key));
+        let scope = match &applied.zone {
+            Some(zone) => format!("in effect in zone {zone}; other zones are not checked"),
+            None => String::new(),
+        };
         let [accepted, converged] = match &self.result {
             Err(reason) => [(false, "Rejected", &**reason), (false, "Rejected", "")],
             Ok(version) if *version > applied.version_for(self.key.as_ref()) => {
@@ -67,7 +71,7 @@ impl Outcome {
             }
             Ok(_) => match skipped {
                 Some(reason) => [stored, (false, "Skipped", &**reason)],
-                None => [stored, (true, "Applied", "")],
+                None => [stored, (true, "Applied", &*scope)],
             },
         };
         let conditions = [("Accepted", accepted), ("Converged", converged)];
@@ -87,8 +91,8 @@ impl Outcome {
     }
 }
 
-/// The stored version that each object's conditions were written for. Its generation is not enough, because that
-/// does not change with labels such as `kuma.io/effect` and `kuma.io/mesh`.
+/// The stored version that each object's conditions were written for. Its generation is not enough: that changes with
+/// labels such as `kuma.io/effect` only if the injector sees the update.
 #[derive(Default)]
 struct ConfirmedVersions(BTreeMap<Source, Option<u64>>);
 

@@ -121,15 +121,16 @@ impl Target for Api {
             let meshes = snapshot.of_kind(Kind::Mesh).map(|mesh| mesh.key.name().to_owned());
             let mut by_mesh = BTreeMap::from_iter(meshes.map(|mesh| (mesh, snapshot.version())));
             for zone in zones {
+                let spec = snapshot.zone(zone);
                 let Some(progress) = self.progress.zone(zone) else {
                     versions.push((0, format!("zone {zone} is not connected")));
-                    by_mesh.clear();
+                    by_mesh.retain(|mesh, _| !spec.may_serve(mesh));
                     continue;
                 };
 
                 let (of_all, pending) = zone_version(zone, &progress);
                 versions.push((of_all, pending));
-                for (mesh, version) in &mut by_mesh {
+                for (mesh, version) in by_mesh.iter_mut().filter(|(mesh, _)| spec.may_serve(mesh)) {
                     let in_zone = progress.mesh_versions.get(mesh).max(of_all);
                     *version = in_zone.min(*version);
                 }
@@ -142,7 +143,7 @@ impl Target for Api {
 
             let lowest = versions.into_iter().min();
             let (version, pending) = lowest.unwrap_or_else(|| (snapshot.version(), String::new()));
-            Applied { version, by_mesh, pending, skipped }
+            Applied { zone: self.role.zone().cloned(), version, by_mesh, pending, skipped }
         };
         applied.boxed()
     }

@@ -55,6 +55,6 @@ pub use limited::{EvaluationError, run_limited};
 pub use local_admin::LocalCredential;
 pub use members::{MemberFlag, MembersError, TimerFlags, TimersError, member_list, members_tls};
 pub use mutant::Mutant;
-pub use progress::{NoProgress, Progress, ProxyProgress};
+pub use progress::{NoProgress, Progress, ProxyLookup, ProxyProgress};
 pub use roles::{BindingError, Roles, RolesError, RolesFileError, roles};
 pub use tokens::zone_token_for_global;

@@ -3,7 +3,8 @@
 
 mod live;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use higuma_api::progress::{Laggard, ZoneProgress};
 use higuma_model::resource::labels;
@@ -15,14 +16,15 @@ use serde_json::{Map, Value, json};
 
 use crate::api::Api;
 use crate::error::{Action, ApiError};
-use crate::progress::ProxyProgress;
+use crate::progress::{ProxyLookup, ProxyProgress};
 use crate::read;
 use crate::response::ApiResponse;
 use crate::routes::Call;
 
 pub(crate) async fn list(Call { api, params, parts, .. }: Call) -> Result<ApiResponse, ApiError> {
     api.progress.refresh().await;
-    let show = |snapshot: &Snapshot, resource: &Resource| view(&api, snapshot, resource);
+    let context = Context::new(&api);
+    let show = |snapshot: &Snapshot, resource: &Resource| view(&context, snapshot, resource);
     let mut response =
         read::list(&api, params.kind(), params.mesh.as_deref(), &parts, show).await?;
     let items = response.body["items"].as_array_mut().map_or(&mut [][..], Vec::as_mut_slice);
@@ -34,7 +36,7 @@ pub(crate) async fn get(Call { api, params, parts, .. }: Call) -> Result<ApiResp
     api.progress.refresh().await;
     let (snapshot, key) = (read::snapshot(&api, Action::Get, &parts.uri).await?.0, params.key());
     let resource = read::find_by_name(&snapshot, &key)?;
-    let mut body = view(&api, &snapshot, resource);
+    let mut body = view(&Context::new(&api), &snapshot, resource);
     live::add(&api, key.kind(), std::slice::from_mut(&mut body)).await;
     Ok(ApiResponse {
         modified_at: Some(resource.modified_at),
@@ -53,7 +55,27 @@ pub(crate) fn field_names(kind: Kind) -> Option<[&'static str; 3]> {
     }
 }
 
-fn view(api: &Api, snapshot: &Snapshot, resource: &Resource) -> Value {
+/// What the overviews of one response share.
+struct Context<'a> {
+    api: &'a Api,
+    proxies_by_zone: Mutex<BTreeMap<String, Option<ProxyLookup<'a>>>>,
+}
+
+impl<'a> Context<'a> {
+    fn new(api: &'a Api) -> Self {
+        Self { api, proxies_by_zone: Mutex::default() }
+    }
+
+    fn proxy_progress(&self, key: &Key, zone: &str) -> Option<ProxyProgress> {
+        let mut by_zone = self.proxies_by_zone.lock().unwrap_or_else(PoisonError::into_inner);
+        let lookup =
+            by_zone.entry(zone.to_owned()).or_insert_with(|| self.api.progress.proxies(zone));
+        lookup.as_ref()?(key)
+    }
+}
+
+fn view(context: &Context<'_>, snapshot: &Snapshot, resource: &Resource) -> Value {
+    let api = context.api;
     let key = &resource.key;
     let Some([overview, spec, insight]) = field_names(key.kind()) else { return render(resource) };
     let bare = Resource { spec: Spec::Json("{}".into()), ..resource.clone() };
@@ -70,7 +92,7 @@ fn view(api: &Api, snapshot: &Snapshot, resource: &Resource) -> Value {
             let state = zone_state(api, snapshot, resource, progress.as_ref());
             with_drain_status(with_mesh_keys(state, snapshot, key.name()), snapshot, key.name())
         }
-        _ => with_app_health(proxy_state(api, snapshot, resource, stored), resource),
+        _ => with_app_health(proxy_state(context, snapshot, resource, stored), resource),
     };
     view["higuma"] = json!({
         "version": state.version,
@@ -199,11 +221,12 @@ fn zone_state(
 }
 
 fn proxy_state(
-    api: &Api,
+    context: &Context<'_>,
     snapshot: &Snapshot,
     proxy: &Resource,
     insight: Option<&Arc<Resource>>,
 ) -> State {
+    let api = context.api;
     let own_zone = api.role.zone().map(ToString::to_string);
     let zone =
         proxy.labels.get(labels::ZONE).cloned().or_else(|| own_zone.clone()).unwrap_or_default();
@@ -219,7 +242,7 @@ fn proxy_state(
         let reason = "proxy disconnected without leaving; its endpoints are tried last";
         return State { reason: Some(reason.to_owned()), ..State::default() };
     }
-    let progress = api.progress.proxy(&proxy.key, &zone);
+    let progress = context.proxy_progress(&proxy.key, &zone);
     // A zone knows its own proxies. Other control planes rely on what the zone last wrote.
     let holder = holder(snapshot, &zone);
     let is_local_zone = own_zone.as_ref() == Some(&zone);
@@ -295,7 +318,7 @@ fn lag_reason(progress: &ZoneProgress) -> String {
     format!("the proxy furthest behind, {name}{mesh}, runs version {version}: {cause}")
 }
 
-fn insight_key(key: &Key) -> Option<Key> {
+pub(crate) fn insight_key(key: &Key) -> Option<Key> {
     match key.kind() {
         Kind::Zone => Some(Key::new(ZoneInsight::KIND, "", key.name())),
         Kind::Dataplane => Some(Key::new(DataplaneInsight::KIND, key.mesh(), key.name())),

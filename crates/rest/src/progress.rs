@@ -36,8 +36,8 @@ pub trait Progress: Send + Sync {
     /// Returns a zone's progress, or `None` if no reachable node holds its streams.
     fn zone(&self, zone: &str) -> Option<ZoneProgress>;
 
-    /// Returns the progress of the proxy stored under `key` on this control plane, if known.
-    fn proxy(&self, key: &Key, zone: &str) -> Option<ProxyProgress>;
+    /// Returns the progress of a zone's proxies, if known. Call it once for a whole list.
+    fn proxies(&self, zone: &str) -> Option<ProxyLookup<'_>>;
 
     /// Returns the expiring and rejected credentials that a zone reported.
     fn credential_notices(&self, _zone: &str) -> Vec<Notice> {
@@ -78,10 +78,13 @@ impl Progress for NoProgress {
         None
     }
 
-    fn proxy(&self, _: &Key, _: &str) -> Option<ProxyProgress> {
+    fn proxies(&self, _: &str) -> Option<ProxyLookup<'_>> {
         None
     }
 }
+
+/// A function from the key of a proxy on this control plane to its progress, if known.
+pub type ProxyLookup<'a> = Box<dyn Fn(&Key) -> Option<ProxyProgress> + Send + 'a>;
 
 impl Api {
     /// Queries a zone, within the query's timeout.
@@ -91,7 +94,7 @@ impl Api {
         query: &Query,
     ) -> Result<T, QueryError> {
         let reply = tokio::time::timeout(query.timeout(), self.progress.query(zone, query)).await;
-        parse(reply.unwrap_or(Err(QueryError::Timeout)))
+        higuma_serve::run_blocking(|| parse(reply.unwrap_or(Err(QueryError::Timeout))))
     }
 }
 

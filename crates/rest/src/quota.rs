@@ -36,7 +36,7 @@ impl Default for Writers {
 
 impl Api {
     /// Waits until the caller may submit or evaluate a change of `bytes`. Hold the result until that has
-    /// finished. Administrators never wait.
+    /// finished, and parse the body only afterwards, which multiplies its size. Administrators never wait.
     ///
     /// # Errors
     /// Fails with HTTP 429 if the wait would be long.

@@ -111,10 +111,32 @@ pub(crate) async fn list(
         .filter(|resource| caller.can_read(&resource.key) && is_visible(&resource.key))
         .filter(|resource| query.matches(resource))
         .collect();
-    let List { total, items: page, next } = page(request, &query, matching);
+    let List { total, items: mut page, mut next } = page(request, &query, matching);
+    if let Some(length) = shortened_length(&snapshot, &page) {
+        page.truncate(length);
+        next = Some(next_page(request, &query, query.offset + length));
+    }
+
     let mut items: Vec<Value> = page.iter().map(|resource| show(&snapshot, resource)).collect();
     add_statuses(api, &snapshot, &page, &mut items).await?;
     Ok(ApiResponse::ok(snapshot.version(), List { total, items, next }))
+}
+
+/// Returns how many of the resources fit in one response, unless all do.
+fn shortened_length(snapshot: &Snapshot, page: &[&Arc<Resource>]) -> Option<usize> {
+    /// With the longest JSON escapes, this stays within the CLI's limit of 64 MiB.
+    const MAX_PAGE_BYTES: usize = 6 << 20;
+
+    let mut bytes = 0;
+    for (index, resource) in page.iter().enumerate() {
+        if bytes > MAX_PAGE_BYTES {
+            return Some(index);
+        }
+        let insight =
+            crate::overview::insight_key(&resource.key).and_then(|key| snapshot.get(&key));
+        bytes += resource.size() + insight.map_or(0, |insight| insight.size());
+    }
+    None
 }
 
 /// Returns the requested page of `all`.
@@ -187,8 +209,8 @@ fn next_page(request: &Parts, query: &Query, offset: usize) -> String {
 #[cfg(test)]
 mod tests {
     use axum::response::IntoResponse as _;
-    use higuma_model::Owner;
-    use higuma_model::testing::{snapshot, zone};
+    use higuma_model::testing::{dataplane, snapshot, zone};
+    use higuma_model::{Owner, Spec};
 
     use super::*;
     use crate::response::VERSION_HEADER;
@@ -201,5 +223,18 @@ mod tests {
         let missing = find(&read, &Key::new(Kind::Zone, "", "west")).unwrap_err();
         let response = missing.into_response();
         assert_eq!(response.headers()[VERSION_HEADER], "14");
+    }
+
+    #[test]
+    fn page_of_large_resources_is_shortened() {
+        let small = Arc::new(dataplane("web").resource(Owner::zone("east"), 1));
+        let large = Arc::new(Resource {
+            spec: Spec::Json(" ".repeat(1 << 20).into()),
+            ..Resource::clone(&small)
+        });
+
+        let snapshot = snapshot([]);
+        assert_eq!(shortened_length(&snapshot, &[&small; 1000]), None);
+        assert_eq!(shortened_length(&snapshot, &[&large; 1000]), Some(6));
     }
 }

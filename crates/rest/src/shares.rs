@@ -1,12 +1,13 @@
 //! The shares of the users without administrator rights, whose resources decide what their requests cost.
 
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 
 use axum::body::{Body, Bytes, HttpBody as _, to_bytes};
 use axum::response::Response;
+use futures::{StreamExt as _, stream};
 use higuma_serve::{Budget, Permit, Turns, run_blocking};
 use http::StatusCode;
 
@@ -22,6 +23,7 @@ const UNSENT_BYTES: usize = 256 << 20;
 pub(crate) struct Shares {
     reads: Turns,
     writes: Turns,
+    events: Arc<Turns>,
     unsent: Budget,
 }
 
@@ -30,6 +32,7 @@ impl Default for Shares {
         Self {
             reads: Turns::new(CONCURRENT_READS),
             writes: Turns::new(1),
+            events: Arc::new(Turns::new(1)),
             unsent: Budget::new(UNSENT_BYTES),
         }
     }
@@ -43,18 +46,7 @@ impl Shares {
         user: &str,
         handler: impl Future<Output = Response>,
     ) -> Response {
-        let mut handler = pin!(handler);
-        loop {
-            let turn = self.writes.acquire(user).await;
-            let step =
-                poll_fn(|context| Poll::Ready(run_blocking(|| handler.as_mut().poll(context))));
-            if let Poll::Ready(response) = step.await {
-                return response;
-            }
-
-            drop(turn);
-            futures::pending!();
-        }
+        self.writes.run_blocking(user, handler).await
     }
 
     /// Runs the handler of a read in a turn of `user`, without occupying the runtime's workers.
@@ -70,9 +62,8 @@ impl Shares {
         let mut handler = pin!(handler);
         let response = poll_fn(|context| run_blocking(|| handler.as_mut().poll(context))).await;
 
-        // A watch has its own limits.
         if response.body().size_hint().exact().is_none() {
-            return Ok(response);
+            return Ok(response.map(|body| self.watch(user.clone(), body)));
         }
 
         let unavailable = || {
@@ -87,6 +78,23 @@ impl Shares {
 
         let body = Bytes::from_owner(ChargedBody { bytes, _permit: permit });
         Ok(Response::from_parts(parts, Body::from(body)))
+    }
+
+    /// Treats each event of a watch like a read. The watch ends if the user has left too much unread.
+    fn watch(&self, user: Arc<str>, body: Body) -> Body {
+        let turns = self.events.clone();
+        let unsent = self.unsent.clone();
+        let events = stream::unfold(body.into_data_stream(), move |mut events| {
+            let turns = turns.clone();
+            let unsent = unsent.clone();
+            let user = user.clone();
+            async move {
+                let bytes = turns.run_blocking(&user, events.next()).await?.ok()?;
+                let permit = unsent.try_acquire(&user, bytes.len())?;
+                Some((Bytes::from_owner(ChargedBody { bytes, _permit: permit }), events))
+            }
+        });
+        Body::from_stream(events.map(Ok::<_, Infallible>))
     }
 }
 
@@ -123,6 +131,17 @@ mod tests {
             writes.spawn(async move { shares.write(user, handler).await });
         }
         writes.join_all().await;
+    }
+
+    #[tokio::test]
+    async fn watch_ends_when_its_events_stay_unread() {
+        let shares = Shares { unsent: Budget::new(1000), ..Shares::default() };
+        let events = stream::repeat(Ok::<_, Infallible>(vec![0; 400])).take(10);
+        let handler = async { Response::new(Body::from_stream(events)) };
+        let response = shares.read(&"ann".into(), handler).await.ok().unwrap();
+
+        let unread: Vec<_> = response.into_body().into_data_stream().collect().await;
+        assert_eq!(unread.len(), 2);
     }
 
     #[tokio::test]

@@ -60,12 +60,13 @@ pub(crate) async fn transactions(
     if query.bulk && !caller.is_admin() {
         return Err(ApiError::forbidden(&caller, "bulk transactions require an administrator"));
     }
+
+    let _turn = api.start_change(&caller, body.len()).await?;
     let limit = if query.bulk { MAX_BULK_OPERATIONS } else { MAX_OPERATIONS };
     let ops = request::parse(body::json(&body)?, &api.role, query.strict, limit)
         .map_err(|violations| ApiError::invalid(ACTION, violations))?;
     authorize(&caller, &ops)?;
     let origin = origin::from_request(api, ACTION, parts)?;
-    let _turn = api.start_change(&caller, body.len()).await?;
     apply(api, &TransactionRequest { caller, ops, query, idempotency_key, origin }).await
 }
 

@@ -47,6 +47,9 @@ pub(crate) async fn put(
     let precondition = body::precondition(&request.headers)?;
     body::require_json(&request.headers)?;
     let body = body::read(body).await?;
+    let caller = Caller::from_request(request);
+    let _turn = api.start_change(&caller, body.len()).await?;
+
     let idempotency_key = IdempotencyKey::from_request(action, request, &body)?;
     let expected = ExpectedKey { kind: key.kind(), mesh: key.mesh(), name: key.name() };
     let document = Document::parse_at(body::json(&body)?, expected)
@@ -57,10 +60,8 @@ pub(crate) async fn put(
         Some(Err(_)) | None => Vec::new(),
     };
     let origin = origin::from_request(api, action, request)?;
-    let caller = Caller::from_request(request);
     let principal = caller.principal(key);
     let write = WriteRequest { action, key, principal, query, idempotency_key, warnings, origin };
-    let _turn = api.start_change(&caller, body.len()).await?;
 
     let admit = |admission: &Admission<'_>| admission.put(document.clone(), precondition);
     let local = Basis::local(api, &[Intent::Put(key)]);

@@ -5,6 +5,7 @@
 mod body;
 mod connection;
 mod executor;
+mod queue;
 mod tls;
 
 use std::net::SocketAddr;
@@ -12,21 +13,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Request, State};
 use axum::http::Extensions;
-use axum::middleware::map_request_with_state;
 use rustls::ServerConfig;
 use rustls_pki_types::CertificateDer;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use self::connection::Connection;
+use self::queue::AddressQueues;
 pub use self::tls::RevocationCheck;
 use self::tls::Tls;
 use crate::connections::Connections;
+use crate::descriptors;
 use crate::pki::CertInfo;
 use crate::slots::{RequestGuard, network, protected_slots};
-use crate::{Turns, descriptors};
 
 /// Default connection limit of a listener, capped at a sixteenth of the descriptor limit. Each
 /// connection uses one descriptor and about 50 KiB with TLS and HTTP/2.
@@ -69,7 +69,7 @@ impl Peer {
 
     /// Returns the key under which shared limits track a client that has no credential.
     pub fn network(&self) -> Arc<str> {
-        format!("address {}", network(self.addr.ip())).into()
+        address_key(self.addr)
     }
 
     /// Identifies the client by its certificate, or else by its address.
@@ -80,6 +80,10 @@ impl Peer {
             None => self.network(),
         }
     }
+}
+
+fn address_key(addr: SocketAddr) -> Arc<str> {
+    format!("address {}", network(addr.ip())).into()
 }
 
 /// Records that the request with these extensions comes from the verified `client`. Its connection
@@ -141,6 +145,7 @@ pub struct HttpServer {
     listener: TcpListener,
     router: Router,
     tls: Option<Tls>,
+    queues: Option<Arc<AddressQueues>>,
     max_connections: usize,
     limits: Limits,
 }
@@ -149,7 +154,14 @@ impl HttpServer {
     /// Creates a plaintext server. See [`crate::transport::plaintext_allowed`] for restrictions.
     pub fn new(listener: TcpListener, router: Router) -> Self {
         let max_connections = descriptors::connection_limit(MAX_CONNECTIONS);
-        Self { listener, router, tls: None, max_connections, limits: Limits::default() }
+        Self {
+            listener,
+            router,
+            tls: None,
+            queues: None,
+            max_connections,
+            limits: Limits::default(),
+        }
     }
 
     /// Enables TLS with a configuration from [`crate::Transport::rustls_server`].
@@ -199,11 +211,11 @@ impl HttpServer {
         self
     }
 
-    /// Starts the requests of each address one at a time, and runs the other tasks in between. For listeners
-    /// that unauthenticated clients can reach.
+    /// Starts the connections and requests of a busy address one at a time, and runs the other tasks in between.
+    /// For listeners that unauthenticated clients can reach.
     #[must_use]
     pub fn turns_by_address(mut self) -> Self {
-        self.router = self.router.layer(map_request_with_state(Arc::new(Turns::new(1)), take_turn));
+        self.queues = Some(AddressQueues::new());
         self
     }
 
@@ -258,11 +270,12 @@ impl HttpServer {
     /// # Errors
     /// Never fails after startup. Connection errors affect only that connection.
     pub async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
-        let Self { listener, router, tls, max_connections, limits } = self;
+        let Self { listener, router, tls, queues, max_connections, limits } = self;
         let mut connections = Connections::new(listener, max_connections);
         let serve = |stream, addr, slot| {
             let (router, tls, stop) = (router.clone(), tls.clone(), stop.clone());
-            let connection = Connection { router, tls, addr, slot, stop, limits };
+            let connection =
+                Connection { router, tls, queues: queues.clone(), addr, slot, stop, limits };
             async move {
                 if let Err(error) = connection.serve(stream).await {
                     tracing::debug!(peer = %addr, error = format!("{error:#}"), "connection closed");
@@ -273,14 +286,6 @@ impl HttpServer {
         connections.drain(limits.drain).await;
         Ok(())
     }
-}
-
-/// Waits for the turn of the request's address. The handler never runs if the client resets the stream meanwhile.
-async fn take_turn(State(turns): State<Arc<Turns>>, request: Request) -> Request {
-    let address = request.extensions().get().map(Peer::network).unwrap_or_default();
-    let _turn = turns.acquire(&address).await;
-    tokio::task::yield_now().await;
-    request
 }
 
 #[cfg(test)]

@@ -123,7 +123,17 @@ struct State {
 }
 
 impl Slot {
-    /// Resolves when another connection has taken the slot.
+    /// Closes the connection.
+    pub(crate) fn evict(&self) {
+        self.evicted.cancel();
+    }
+
+    /// Returns the number of requests in progress.
+    pub(crate) fn requests(&self) -> usize {
+        self.state().requests
+    }
+
+    /// Resolves when the connection must close, such as when another has taken the slot.
     pub(crate) async fn evicted(&self) {
         self.evicted.cancelled().await;
     }

@@ -21,8 +21,11 @@ impl Throttle {
     pub fn charge(&self, client: &str, units: u64, per_minute: u64) {
         let now = Instant::now();
         let mut clients = self.lock();
-        if clients.len().is_power_of_two() {
+        // Sweeping only a full table keeps this cheap with thousands of clients.
+        if clients.len() == clients.capacity() {
             clients.retain(|_, restored_at| *restored_at > now);
+            let remaining = clients.len();
+            clients.reserve(remaining);
         }
 
         let restored_at = clients.entry(client.to_owned()).or_insert(now);

@@ -1,9 +1,14 @@
 //! A limit on the concurrent work of each client.
 
 use std::collections::HashMap;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::task::Poll;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::run_blocking;
 
 /// A queue for each client. Unlike a [`Budget`](crate::Budget), it makes a client wait instead of fail.
 #[derive(Debug)]
@@ -26,6 +31,27 @@ impl Turns {
     /// Takes a turn if the client has one left.
     pub fn try_acquire(&self, client: &str) -> Option<OwnedSemaphorePermit> {
         self.queue(client).try_acquire_owned().ok()
+    }
+
+    /// Runs `future` with [`poll_blocking`](Self::poll_blocking). It has no turn while it waits.
+    pub async fn run_blocking<T>(&self, client: &str, future: impl Future<Output = T>) -> T {
+        let mut future = pin!(future);
+        loop {
+            match self.poll_blocking(client, future.as_mut()).await {
+                Poll::Ready(output) => return output,
+                Poll::Pending => futures::pending!(),
+            }
+        }
+    }
+
+    /// Polls `future` once in a turn of `client`, without occupying one of the runtime's workers.
+    pub async fn poll_blocking<F: Future>(
+        &self,
+        client: &str,
+        mut future: Pin<&mut F>,
+    ) -> Poll<F::Output> {
+        let _turn = self.acquire(client).await;
+        poll_fn(|context| Poll::Ready(run_blocking(|| future.as_mut().poll(context)))).await
     }
 
     fn queue(&self, client: &str) -> Arc<Semaphore> {

@@ -322,6 +322,9 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 description: How MeshServices are generated and used.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -373,6 +376,9 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 description: The meshes that the zone may serve. If empty, it may serve all.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -447,6 +453,9 @@ spec:
                   description: A tag selector.
                 description: The services called. Any entry may match.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -762,6 +771,9 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 description: Where traffic goes. Exactly one of `split` and `destination` must be set.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -959,6 +971,9 @@ spec:
                 description: Settings for inbound traffic.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -1220,6 +1235,9 @@ spec:
                 description: Settings for inbound traffic.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -1618,6 +1636,9 @@ spec:
                 description: Settings for outbound traffic.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -1779,6 +1800,9 @@ spec:
                 description: Settings for outbound traffic.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -2072,6 +2096,9 @@ spec:
                 description: Settings for outbound traffic.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -2612,6 +2639,9 @@ spec:
                 description: Settings for inbound traffic.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -2767,6 +2797,9 @@ spec:
                   The retries for each protocol. A request that no application received is always
                   retried.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -2885,6 +2918,9 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 description: The timeouts. Those that are not set keep the defaults of MeshTimeout.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -2967,6 +3003,9 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 description: Where to log.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -3059,6 +3098,9 @@ spec:
                 description: The ports that clients call.
             x-kubernetes-preserve-unknown-fields: true
             description: The definition of the MeshService.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -3143,6 +3185,9 @@ spec:
                   same number.
             x-kubernetes-preserve-unknown-fields: true
             description: The definition of the MeshMultiZoneService.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -3225,6 +3270,9 @@ spec:
                   }}`, `{{ .Mesh }}`, `{{ .Zone }}` and `{{ label "key" }}`.
             x-kubernetes-preserve-unknown-fields: true
             description: The definition of the HostnameGenerator.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -3312,6 +3360,9 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 description: The name and port.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -3788,6 +3839,9 @@ spec:
                 description: Settings for inbound traffic.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -4026,6 +4080,9 @@ spec:
                 description: Settings for inbound traffic.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -4266,6 +4323,9 @@ spec:
                 description: Settings for outbound traffic.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -4703,6 +4763,9 @@ spec:
                 description: Settings for outbound traffic.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -4916,6 +4979,9 @@ spec:
                 description: What is collected, and who gets it.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -5023,6 +5089,9 @@ spec:
                 description: What is let through.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -5391,6 +5460,9 @@ spec:
                 description: The changes. A change that Envoy rejects is reported and skipped.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -5688,6 +5760,9 @@ spec:
                 description: Settings for inbound traffic.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -5846,6 +5921,9 @@ spec:
                 description: Settings for inbound traffic.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -6030,6 +6108,9 @@ spec:
                 description: The collector, and which requests are traced.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -6200,6 +6281,9 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 description: The limits and detectors. The defaults are those of MeshCircuitBreaker.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -6314,6 +6398,9 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 description: The faults for HTTP requests.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -6485,6 +6572,9 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 description: The check. Without `http` or `tcp`, it only connects to the instance's proxy.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -6839,6 +6929,9 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 description: The changes. A change that Envoy rejects is reported and skipped.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -6953,6 +7046,9 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 description: The limit that each proxy enforces for each source.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -7022,6 +7118,9 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 description: Where to send spans.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -7087,6 +7186,9 @@ spec:
                 description: The transport. With http, port 443 uses TLS.
             x-kubernetes-preserve-unknown-fields: true
             description: The definition of the MeshOpenTelemetryBackend.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -7318,6 +7420,9 @@ spec:
                 description: TLS from the proxy to the servers. Applications then use plaintext.
             x-kubernetes-preserve-unknown-fields: true
             description: The definition of the MeshExternalService.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -7507,6 +7612,9 @@ spec:
                   The tags that policies select. `kuma.io/service` is required. With a zone
                   egress, `kuma.io/zone` names the only zone from which the server is called.
             x-kubernetes-preserve-unknown-fields: true
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -7697,6 +7805,9 @@ spec:
                 description: The CA. Without one, the Mesh's CA issues the certificates.
             x-kubernetes-preserve-unknown-fields: true
             description: The definition of the MeshIdentity.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -7764,6 +7875,9 @@ spec:
                 description: The CAs.
             x-kubernetes-preserve-unknown-fields: true
             description: The definition of the MeshTrust.
+          labelsGeneration:
+            type: integer
+            description: The generation in which the labels last changed. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true

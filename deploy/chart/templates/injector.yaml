@@ -78,11 +78,39 @@ webhooks:
         expression: >-
           (has(object.spec.jobTemplate) ? object.spec.jobTemplate.spec : object.spec)
           .template.?metadata.?annotations.orValue({}).exists(name, name.contains("kuma.io/"))
+  # Rejects every request that matches.
+  - name: allowed-services.higuma.io
+    {{- template "higuma.webhook" }}
+    failurePolicy: Fail
+    clientConfig: {service: {name: higuma-injector, namespace: {{ $namespace }}, path: /allowed-services}}
+    rules:
+      - {apiGroups: [""], apiVersions: [v1], resources: [namespaces, namespaces/status, namespaces/finalize], operations: [CREATE, UPDATE]}
+    matchConditions:
+      - name: has-names
+        expression: has(object.metadata.annotations) && "higuma.io/allowed-services" in object.metadata.annotations
+      - name: changes-names
+        expression: >-
+          oldObject == null || !has(oldObject.metadata.annotations) || !("higuma.io/allowed-services" in oldObject.metadata.annotations)
+          || oldObject.metadata.annotations["higuma.io/allowed-services"] != object.metadata.annotations["higuma.io/allowed-services"]
+      - name: is-tenant
+        expression: '!authorizer.group("").resource("namespaces").check("patch").allowed()'
+{{- end }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata: {name: higuma-{{ .Release.Namespace }}}
 webhooks:
+  - name: labels.higuma.io
+    {{- template "higuma.webhook" }}
+    failurePolicy: {{ .Values.injector.failurePolicy }}
+    clientConfig: {service: {name: higuma-injector, namespace: {{ $namespace }}, path: /labels}}
+    rules: [{apiGroups: [kuma.io], apiVersions: [v1alpha1], resources: ["*"], operations: [UPDATE]}]
+    matchConditions:
+      - name: has-conditions
+        expression: object.kind != "ContainerPatch"
+      - name: changes-labels
+        expression: object.metadata.?labels.orValue({}) != oldObject.metadata.?labels.orValue({})
+{{- if eq .Values.controlPlane.mode "zone" }}
   - name: namespaces.higuma.io
     {{- template "higuma.inject" . }}
         - {key: kuma.io/sidecar-injection, operator: In, values: [enabled, "true"]}

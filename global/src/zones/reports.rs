@@ -14,9 +14,10 @@ use higuma_kds::ZoneQueries;
 use higuma_kds::batch::parse_cluster;
 use higuma_kds::inbox::{CredentialNotice, Skipped, ZoneReport};
 use higuma_kds::wire::Direction;
+use higuma_model::spec::Zone;
 use higuma_model::{Key, Kind, Snapshot};
 use higuma_rest::expiry::Credentials;
-use higuma_rest::{Progress, ProxyProgress};
+use higuma_rest::{Progress, ProxyLookup, ProxyProgress};
 use higuma_store::Store;
 use prost::bytes::Bytes;
 use tokio::sync::watch;
@@ -68,12 +69,7 @@ impl Reports {
             return;
         }
 
-        let zone = snapshot.zone(&report.zone);
-        report.skipped.retain(|skipped| skipped.mesh.is_empty() || zone.may_serve(&skipped.mesh));
-        for laggard in &mut report.laggards {
-            laggard.reason = laggard.reason.chars().take(MAX_REASON_CHARS).collect();
-        }
-
+        restrict(&snapshot.zone(&report.zone), &mut report);
         let reached = effective_version(&snapshot, &report.zone, report.received);
         let reported =
             ReceivedReport { received_at: Instant::now(), reached, report: Box::new(report) };
@@ -110,6 +106,28 @@ impl Reports {
             }
             ZoneState::Fenced(reason) => Some(ZoneState::Fenced(reason)),
         }
+    }
+}
+
+/// Removes what a zone says about meshes that it may not serve, and shortens what is shown for each of its proxies.
+fn restrict(zone: &Zone, report: &mut ZoneReport) {
+    let may_name = |key: Key| key.owning_mesh().is_none_or(|mesh| zone.may_serve(mesh));
+    report.laggards.retain(|proxy| may_name(Key::proxy(&proxy.mesh, &proxy.name)));
+    report.credentials.retain(|notice| may_name(Key::proxy(&notice.mesh, &notice.proxy)));
+    report.skipped.retain(|skipped| match &*skipped.mesh {
+        "" if matches!(skipped.r#type.parse(), Ok(Kind::Mesh)) => zone.may_serve(&skipped.name),
+        "" => true,
+        mesh => zone.may_serve(mesh),
+    });
+
+    let reported = MeshVersions(std::mem::take(&mut report.mesh_versions));
+    let mut bounded = MeshVersions::new(reported.get(MeshVersions::ALL));
+    bounded.merge(&reported);
+    report.mesh_versions = bounded.0;
+
+    let reasons = report.laggards.iter_mut().map(|proxy| &mut proxy.reason);
+    for reason in reasons.chain([&mut report.pending]) {
+        *reason = reason.chars().take(MAX_REASON_CHARS).collect();
     }
 }
 
@@ -199,35 +217,43 @@ impl Progress for Reports {
         reported.report.credentials.into_iter().map(convert).collect()
     }
 
-    fn proxy(&self, key: &Key, zone: &str) -> Option<ProxyProgress> {
+    fn proxies(&self, zone: &str) -> Option<ProxyLookup<'_>> {
         let snapshot = self.store.snapshot();
         let ZoneState::Reported(reported) = self.current_state(zone, &snapshot)? else {
             return None;
         };
-        // Reports use the proxy's original name, but the key has a hashed name.
-        let name = snapshot.get(key)?.display_name().to_owned();
-        let laggards = &reported.report.laggards;
-        let listed = laggards.iter().find(|l| l.mesh == key.mesh() && l.name == name);
-        let version = match listed {
-            _ if !reported.report.rejected.is_empty() => 0,
-            Some(laggard) => laggard.version,
-            None if lists_all_laggards(&reported.report) => {
-                let replicas = reported.report.replicas.iter().filter(|replica| !replica.silent);
-                replicas.map(|replica| replica.received).fold(reported.report.received, u64::min)
-            }
-            None => reported.report.version,
-        };
-        let version = reported.effective_version(version);
-        let up_to_date = version >= snapshot.version();
-        let if_behind = |text: &str| (!up_to_date).then(|| text.to_owned());
-        let reason = match listed.map(|laggard| laggard.reason.as_str()) {
-            Some("") => if_behind("the proxy has not confirmed yet"),
-            Some(reason) => Some(reason.to_owned()),
-            None if !reported.report.pending.is_empty() => if_behind(&reported.report.pending),
-            None => if_behind("recent changes are still propagating"),
-        };
-        Some(ProxyProgress { version, up_to_date, reason })
+        Some(Box::new(move |key| proxy_progress(&snapshot, &reported, key)))
     }
+}
+
+fn proxy_progress(
+    snapshot: &Snapshot,
+    reported: &ReceivedReport,
+    key: &Key,
+) -> Option<ProxyProgress> {
+    // Reports use the proxy's original name, but the key has a hashed name.
+    let name = snapshot.get(key)?.display_name().to_owned();
+    let laggards = &reported.report.laggards;
+    let listed = laggards.iter().find(|l| l.mesh == key.mesh() && l.name == name);
+    let version = match listed {
+        _ if !reported.report.rejected.is_empty() => 0,
+        Some(laggard) => laggard.version,
+        None if lists_all_laggards(&reported.report) => {
+            let replicas = reported.report.replicas.iter().filter(|replica| !replica.silent);
+            replicas.map(|replica| replica.received).fold(reported.report.received, u64::min)
+        }
+        None => reported.report.version,
+    };
+    let version = reported.effective_version(version);
+    let up_to_date = version >= snapshot.version();
+    let if_behind = |text: &str| (!up_to_date).then(|| text.to_owned());
+    let reason = match listed.map(|laggard| laggard.reason.as_str()) {
+        Some("") => if_behind("the proxy has not confirmed yet"),
+        Some(reason) => Some(reason.to_owned()),
+        None if !reported.report.pending.is_empty() => if_behind(&reported.report.pending),
+        None => if_behind("recent changes are still propagating"),
+    };
+    Some(ProxyProgress { version, up_to_date, reason })
 }
 
 /// Returns whether the report's versions are those of this cluster. After a restore, a zone names the
@@ -256,4 +282,40 @@ fn effective_version(snapshot: &Snapshot, zone: &str, version: u64) -> u64 {
     let affected = direction.forces_batch(&changes)
         || changes.upserts.iter().any(|resource| direction.sends(resource, snapshot));
     if affected { version } else { version.max(snapshot.version()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zone_reports_only_on_its_own_meshes() {
+        let about = |mesh: &str| ZoneReport {
+            skipped: vec![
+                Skipped { r#type: "Mesh".into(), name: mesh.into(), ..Skipped::default() },
+                Skipped { r#type: "MeshTimeout".into(), mesh: mesh.into(), ..Skipped::default() },
+            ],
+            credentials: vec![CredentialNotice {
+                mesh: mesh.into(),
+                ..CredentialNotice::default()
+            }],
+            ..ZoneReport::default()
+        };
+        let zone = Zone { meshes: vec!["own".into()], ..Zone::default() };
+        for (mesh, expected) in [("own", 3), ("other", 0)] {
+            let mut report = about(mesh);
+            restrict(&zone, &mut report);
+            assert_eq!(report.skipped.len() + report.credentials.len(), expected);
+        }
+    }
+
+    #[test]
+    fn dropping_meshes_from_a_report_confirms_nothing() {
+        let mut report =
+            ZoneReport { mesh_versions: MeshVersions::new(9).0, ..ZoneReport::default() };
+        report.mesh_versions.extend((0..1000).map(|number| (format!("m{number}"), 5)));
+        restrict(&Zone::default(), &mut report);
+        assert!(report.mesh_versions.len() < 100);
+        assert_eq!(MeshVersions(report.mesh_versions).get("m999"), 5);
+    }
 }

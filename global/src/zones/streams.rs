@@ -7,6 +7,7 @@ use higuma_kds::batch::Verdict;
 use higuma_kds::inbox::{
     CompareTrigger, Flow, MAX_SKIPPED, Skipped, StreamEvent, Verified, ZoneEvent,
 };
+use higuma_kds::wire::Direction;
 use higuma_kds::{ComparisonResult, StreamState};
 use higuma_model::{Key, Owner, Snapshot, Timestamp};
 use higuma_store::NodeId;
@@ -45,11 +46,14 @@ pub(super) struct Receipt {
     pub(super) skipped: Vec<Skipped>,
 }
 
-/// Describes a rejected resource, if it belongs to a zone.
-fn to_skipped(verdict: &Verdict, snapshot: &Snapshot) -> Option<Skipped> {
+/// Describes a rejected resource, if it belongs to another zone and was sent to `receiver`.
+fn to_skipped(verdict: &Verdict, receiver: &Arc<str>, snapshot: &Snapshot) -> Option<Skipped> {
     let key = Key::new(verdict.r#type.parse().ok()?, &verdict.mesh, &verdict.name);
     let resource = snapshot.get(&key)?;
     let Owner::Zone(zone) = &resource.owner else { return None };
+    if !Direction::ToZone(receiver.clone()).sends(resource, snapshot) {
+        return None;
+    }
 
     Some(Skipped {
         r#type: verdict.r#type.clone(),
@@ -156,7 +160,7 @@ impl Streams {
                 self.update_silently(&zone, stream, |stream| {
                     stream.receipt.rejected = describe(&verdicts, snapshot);
                     let skipped =
-                        verdicts.iter().filter_map(|verdict| to_skipped(verdict, snapshot));
+                        verdicts.iter().filter_map(|verdict| to_skipped(verdict, &zone, snapshot));
                     stream.receipt.skipped = skipped.take(MAX_SKIPPED).collect();
                 });
                 return false;

@@ -345,7 +345,9 @@ async fn progress_reflects_reports_and_skips_irrelevant_changes() {
     let has_warning =
         |response: &Value| response["zones"]["east"]["laggards"][0]["reason"] == warning;
     global.wait_for_response("/_progress", has_warning).await;
-    let proxy = higuma_rest::Progress::proxy(&global.registry.reports, &web_key(), "east").unwrap();
+    let proxy =
+        higuma_rest::Progress::proxies(&global.registry.reports, "east").unwrap()(&web_key())
+            .unwrap();
     assert_eq!((proxy.up_to_date, proxy.reason.as_deref()), (true, Some(warning)));
 
     let lagging = ZoneReport { version: received - 1, laggards: vec![behind.clone()], ..healthy };
@@ -358,7 +360,9 @@ async fn progress_reflects_reports_and_skips_irrelevant_changes() {
         all["zones"]["east"]["laggards"],
         json!([{"mesh": "default", "name": "web-1", "version": received - 1, "reason": behind.reason}])
     );
-    let proxy = higuma_rest::Progress::proxy(&global.registry.reports, &web_key(), "east").unwrap();
+    let proxy =
+        higuma_rest::Progress::proxies(&global.registry.reports, "east").unwrap()(&web_key())
+            .unwrap();
     let rejection = Some("rejected a cluster".to_owned());
     assert_eq!((proxy.version, proxy.up_to_date, proxy.reason), (received - 1, false, rejection));
     let zone = global.call("GET", "/zones/east/_overview").await;

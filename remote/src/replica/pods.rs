@@ -107,6 +107,10 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
         let now = Instant::now();
 
         let mut keys = cluster.changed_proxies(&previous_cluster);
+        let omitted = cluster.changed_omitted_proxies(&previous_cluster);
+        if !omitted.is_empty() {
+            keys.extend(table.keys().filter(|key| omitted.contains(key.name())).cloned());
+        }
         // A new stream may have been verified against an earlier state.
         keys.extend(table.changed_since(&previous_table));
         let has_new_snapshot = snapshots.borrow_and_update().has_changed();
@@ -205,13 +209,13 @@ fn refresh(zone: &Zone, proxy: &ConnectedProxy, may_wait: bool) -> PodState {
     let principal = proxy.verified.principal();
     match VerifiedProxy::for_pod(zone, principal, may_wait).filter(|_| !proxy.leaving) {
         Some(Ok(verified)) => return replace(zone, proxy, verified),
-        Some(Err(VerifyError::Pod(PodError::Unknown(_)))) => {
-            zone.connected.leave(principal, &proxy.instance);
-            zone.fanout.replan(proxy.verified.key());
-        }
+        Some(Err(VerifyError::Pod(PodError::Unknown(_)))) => remove(zone, proxy),
         Some(Err(VerifyError::Invalid(violations))) => {
             let key = proxy.verified.key();
             tracing::warn!(proxy = %key, ?violations, "a change has made a pod's proxy invalid");
+            if has_released_address(zone, key) {
+                remove(zone, proxy);
+            }
             zone.fanout.replan(key);
         }
         _ => {}
@@ -219,10 +223,29 @@ fn refresh(zone: &Zone, proxy: &ConnectedProxy, may_wait: bool) -> PodState {
     PodState::Settled
 }
 
+fn remove(zone: &Zone, proxy: &ConnectedProxy) {
+    zone.connected.leave(proxy.verified.principal(), &proxy.instance);
+    zone.fanout.replan(proxy.verified.key());
+}
+
+fn has_released_address(zone: &Zone, key: &Key) -> bool {
+    let Some(watcher) = &zone.kubernetes else { return false };
+    let cluster = watcher.cluster().borrow().clone();
+    zone.store.snapshot().get(key).is_some_and(|stored| cluster.has_released_address(stored))
+}
+
 fn replace(zone: &Zone, proxy: &ConnectedProxy, mut verified: Arc<VerifiedProxy>) -> PodState {
+    let admission = check_document(zone, &verified.document().unpack());
+    if matches!(admission, Err(AdmissionError::Rejected(_)))
+        && has_released_address(zone, verified.key())
+    {
+        remove(zone, proxy);
+        return PodState::Settled;
+    }
+
     let mut state = PodState::Settled;
     let mut needs_plan = false;
-    if let Err(AdmissionError::Full(error)) = check_document(zone, &verified.document().unpack()) {
+    if let Err(AdmissionError::Full(error)) = admission {
         Arc::make_mut(&mut verified).add_problem(over_quota_problem(&error));
         state = PodState::OverQuota;
         // The certificate must follow the pod's labels, even if its stored Dataplane cannot.
@@ -266,7 +289,7 @@ async fn lead(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {
     }
 }
 
-/// Removes the disconnected proxies of deleted pods at once, since their addresses will be reused.
+/// Removes the disconnected proxies of pods that were deleted or got another IP, since their addresses will be reused.
 async fn sweep(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
@@ -274,7 +297,10 @@ async fn sweep(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {
         let proxies =
             Kind::ALL.into_iter().filter(|it| it.is_proxy()).flat_map(|it| snapshot.of_kind(it));
         let own = proxies.filter(|proxy| proxy.owner == zone.role.owner());
-        let gone = own.filter(|proxy| cluster.is_deleted(proxy) && is_offline(proxy, &snapshot));
+        let gone = own.filter(|proxy| {
+            let has_moved = proxy.is_silent() && cluster.has_released_address(proxy);
+            has_moved || (cluster.is_deleted(proxy) && is_offline(proxy, &snapshot))
+        });
         for proxy in gone.collect::<Vec<_>>() {
             if let Err(error) = api.delete(proxy).await {
                 tracing::warn!(proxy = %proxy.key, %error, "failed to remove the proxy of a deleted pod");

@@ -24,7 +24,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use higuma_model::ClusterId;
-use tokio::sync::watch as channel;
+use tokio::sync::{Semaphore, watch as channel};
 
 use crate::machine::Machine;
 use crate::raft::types::{Entry, LogId};
@@ -44,6 +44,9 @@ use backfill::Backfill;
 use db::{Extent, HistoryDb, HistoryDbError};
 use ring::Ring;
 use writer::Step;
+
+/// The threads that read from disk at a time. Hundreds of watches can be behind at once.
+const MAX_READERS: usize = 4;
 
 /// Bytes that may accumulate while the writer pauses. Far below the ring's capacity.
 const MAX_PENDING_BYTES: u64 = 1 << 20;
@@ -86,6 +89,7 @@ struct Shared {
     head: channel::Sender<u64>,
     /// The latest version written to the database, or `None` while it is closed.
     written: channel::Sender<Option<u64>>,
+    readers: Arc<Semaphore>,
 }
 
 struct State {
@@ -127,6 +131,7 @@ impl History {
             wake: Condvar::new(),
             head: channel::Sender::new(0),
             written: channel::Sender::new(None),
+            readers: Arc::new(Semaphore::new(MAX_READERS)),
         };
         Self { shared: Arc::new(shared) }
     }

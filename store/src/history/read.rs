@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::{Key, Kind, Resource, Timestamp};
+use tokio::sync::Semaphore;
+use tokio::task::{JoinError, JoinSet};
 
 use super::change::{Change, Edit, has_history};
 use super::db::{HistoryDb, HistoryDbError};
@@ -193,7 +195,7 @@ impl History {
         };
         // Retry once, because a concurrent sweep or group rewrite can make a read fail.
         let read_with_retry = move || read(&db).or_else(|_| read(&db));
-        let error = match tokio::task::spawn_blocking(read_with_retry).await {
+        let error = match run_on_reader(self.shared.readers.clone(), read_with_retry).await {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(error)) => error,
             Err(error) => HistoryDbError::Panicked(error.to_string()),
@@ -345,4 +347,22 @@ fn has_same_content(a: Option<&Resource>, b: Option<&Resource>) -> bool {
         (None, None) => true,
         _ => false,
     }
+}
+
+/// Runs `read` on a blocking thread, once it has a permit of `readers`. A separate task waits for that, because a
+/// client can stop its own watch from being polled.
+async fn run_on_reader<T: Send + 'static>(
+    readers: Arc<Semaphore>,
+    read: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    let mut waiting = JoinSet::new();
+    waiting.spawn(async move {
+        let permit = readers.acquire_owned().await;
+        let read = move || {
+            let _permit = permit;
+            read()
+        };
+        tokio::task::spawn_blocking(read).await
+    });
+    waiting.join_next().await.expect("invariant: it has a task")?
 }

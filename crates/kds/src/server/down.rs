@@ -104,7 +104,7 @@ impl ToZoneStream {
             () = zones.quorum_lost() => {
                 return Err(Status::unavailable("this node has lost contact with a quorum"));
             }
-            request = self.global.decoding.next(&self.guard.hello.zone, &mut self.requests) => match request.transpose()? {
+            request = self.requests.message() => match request? {
                 Some(request) => {
                     self.sender.receive(&request)?;
                     self.publish_acknowledgement()?;

@@ -149,7 +149,7 @@ impl ToGlobalStream {
             changed = self.global.snapshots.changed() => {
                 return changed.map(|()| true).map_err(|_| shutting_down());
             }
-            response = self.global.decoding.next(&self.guard.hello.zone, &mut self.responses) => response.transpose()?,
+            response = self.responses.message() => response?,
         };
         let Some(response) = response else { return Ok(false) };
 

@@ -220,7 +220,7 @@ impl Issuer {
     async fn trust(&self, ca: &str) -> Result<()> {
         let (name, bundle) = (format!("higuma-{}", self.args.namespace), STANDARD.encode(ca));
         let kinds = ["ValidatingWebhookConfiguration", "MutatingWebhookConfiguration"];
-        for kind in kinds.into_iter().take(if self.args.zone.is_some() { 2 } else { 1 }) {
+        for kind in kinds {
             let of = Type::new(
                 "admissionregistration.k8s.io/v1",
                 kind,

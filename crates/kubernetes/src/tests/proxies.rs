@@ -179,11 +179,11 @@ fn omitted_pod_or_service_keeps_its_stored_inbounds() {
     let mut without_pod = cluster();
     without_pod
         .pods
-        .set(("shop".into(), "api-5f-x".into()), Entry::Omitted { cluster_ips: Vec::new() });
+        .set(("shop".into(), "api-5f-x".into()), Entry::Omitted { addresses: Vec::new() });
     let mut without_service = cluster();
     without_service
         .services
-        .set(("shop".into(), "api".into()), Entry::Omitted { cluster_ips: Vec::new() });
+        .set(("shop".into(), "api".into()), Entry::Omitted { addresses: Vec::new() });
 
     for cluster in [without_pod, without_service] {
         let proxy = cluster.proxy(&identity(), &key(), &state, true).unwrap();
@@ -209,4 +209,33 @@ fn stored_proxy_loses_a_name_with_its_namespace() {
     assert!(!cluster().has_withdrawn_name(&stored_in(&cluster())));
     assert!(!allowed.has_withdrawn_name(&stored_in(&allowed)));
     assert!(!Cluster::default().has_withdrawn_name(&stored_in(&allowed)));
+}
+
+#[test]
+fn omitted_pod_does_not_keep_a_released_address() {
+    let document = cluster().proxy(&identity(), &key(), &snapshot([]), true).unwrap().document;
+    let resource = stored(&document, Owner::zone("east"));
+    let omitted_at = |address: &str| {
+        let mut cluster = cluster();
+        let entry = Entry::Omitted { addresses: vec![address.parse().unwrap()] };
+        cluster.pods.set(("shop".into(), "api-5f-x".into()), entry);
+        cluster
+    };
+    let before = omitted_at("10.0.0.7");
+    let moved = omitted_at("10.0.0.8");
+
+    assert!(!before.has_released_address(&resource));
+    assert!(moved.has_released_address(&resource));
+    assert!(moved.changed_omitted_proxies(&before).contains(key().name()));
+
+    let proxy = moved.proxy(&identity(), &key(), &snapshot([resource]), true).unwrap();
+    assert_eq!(proxy.document.spec["networking"]["address"], "10.0.0.8");
+}
+
+#[test]
+fn longest_service_account_stays_part_of_the_identity() {
+    let identity = PodIdentity { service_account: "a".repeat(253), ..identity() };
+    let document = cluster().proxy(&identity, &key(), &snapshot([]), true).unwrap().document;
+    higuma_model::check(&document, true).unwrap();
+    assert_eq!(document.labels["higuma.io/service-account"], identity.service_account);
 }

@@ -179,7 +179,7 @@ fn omitted_or_rejected_service_keeps_its_resource_while_it_has_its_ip() {
     let document = desired.entries.values().next().unwrap().document.as_ref().unwrap();
     let state = snapshot([stored(document, zone.role.owner())]);
 
-    let omitted = |ip: &str| Entry::Omitted { cluster_ips: vec![ip.parse().unwrap()] };
+    let omitted = |ip: &str| Entry::Omitted { addresses: vec![ip.parse().unwrap()] };
     let rejected = |ip: &str| {
         let mut object = service();
         object["spec"]["clusterIPs"] = json!([ip]);

@@ -33,6 +33,9 @@ pub(crate) const MAX_TEXT_BYTES: usize = 65_536;
 /// Maximum nesting depth of a `google.protobuf.Struct`. The schemas themselves are not recursive.
 pub(crate) const MAX_DEPTH: usize = 16;
 
+/// The nesting of a whole spec. JSON parsers stop at 128 levels, and a list of resources adds some of its own.
+const MAX_SPEC_DEPTH: usize = 100;
+
 /// The source of a spec, which determines the fields it may contain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
@@ -144,6 +147,9 @@ pub(crate) fn canonicalize_partial(
         let ParsedSpec { canonical, violations: found, unknown } = parsed;
         let mut violations = Violations::default();
         found.into_iter().for_each(|violation| violations.add(violation.field, violation.reason));
+        if spec.values().any(|value| depth(value) >= MAX_SPEC_DEPTH) {
+            violations.add("spec", format!("is nested deeper than {MAX_SPEC_DEPTH} levels"));
+        }
         return (CanonicalSpec { spec: canonical, unknown, ignored: Vec::new() }, violations);
     }
     let mut walker = walk::Walker::new(source);
@@ -155,6 +161,15 @@ pub(crate) fn canonicalize_partial(
     }
     let spec = Value::Object(object);
     (CanonicalSpec { spec, unknown: walker.unknown, ignored: walker.ignored }, walker.violations)
+}
+
+fn depth(value: &Value) -> usize {
+    let inner = match value {
+        Value::Array(items) => items.iter().map(depth).max(),
+        Value::Object(fields) => fields.values().map(depth).max(),
+        _ => return 0,
+    };
+    1 + inner.unwrap_or(0)
 }
 
 /// Parses a spec whose schema is generated from its type. Returns `None` for other kinds.

@@ -358,3 +358,15 @@ fn schemas_are_sorted_and_unambiguous() {
     }
     Kind::ALL.into_iter().for_each(|kind| check_fields(schema_for(kind)));
 }
+
+#[test]
+fn rejects_policy_that_no_list_could_contain() {
+    let is_accepted = |levels: usize| {
+        let unknown = (0..levels).fold(json!(1), |inner, _| json!([inner]));
+        let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1s"}}]);
+        let spec = json!({"to": to, "unknown": unknown});
+        canonicalize(Kind::MeshTimeout, spec.as_object().unwrap(), Source::Peer).is_ok()
+    };
+    assert!(is_accepted(5));
+    assert!(!is_accepted(126));
+}

@@ -4,6 +4,7 @@ use crate::Kind;
 use crate::document::Document;
 use crate::kind::Scope;
 use crate::resource::labels;
+use crate::spec::VERIFIED_ACCOUNT_LABEL;
 use crate::violation::{Violations, path};
 
 /// Maximum length of a DNS subdomain, which is the name limit in Kubernetes and Kuma.
@@ -34,7 +35,10 @@ pub(super) fn check(document: &Document, violations: &mut Violations) {
                 to 63 letters, digits, '-', '_' or '.', with a letter or digit at both ends";
             violations.add(&field, reason);
         }
-        if !value.is_empty() && !is_label_name(value) {
+        let is_account = key == VERIFIED_ACCOUNT_LABEL
+            && value.len() <= MAX_NAME_BYTES
+            && is_dns_subdomain(value);
+        if !value.is_empty() && !is_label_name(value) && !is_account {
             let reason = "invalid label value: expected up to 63 letters, digits, '-', '_' or '.', \
                  with a letter or digit at both ends";
             violations.add(&field, reason);

@@ -40,13 +40,15 @@ impl Progress for FakeProgress {
         }
     }
 
-    fn proxy(&self, key: &Key, zone: &str) -> Option<ProxyProgress> {
+    fn proxies(&self, zone: &str) -> Option<ProxyLookup<'_>> {
         if zone != "east" {
             return None;
         }
-        let reason = (key.name() == "web-2").then(|| "listener rejected".to_owned());
-        let version = if reason.is_some() { 31 } else { 40 };
-        Some(ProxyProgress { version, up_to_date: reason.is_none(), reason })
+        Some(Box::new(|key| {
+            let reason = (key.name() == "web-2").then(|| "listener rejected".to_owned());
+            let version = if reason.is_some() { 31 } else { 40 };
+            Some(ProxyProgress { version, up_to_date: reason.is_none(), reason })
+        }))
     }
 
     fn ingress_problem(&self, ingress: &Key) -> Option<String> {
@@ -146,7 +148,7 @@ async fn dataplane_overview_matches_kuma() {
             .unwrap()]},
         "higuma": {"version": 40, "upToDate": true, "status": "Online", "reason": null},
     });
-    assert_eq!(view(&api, &state, &proxy), expected);
+    assert_eq!(view(&Context::new(&api), &state, &proxy), expected);
     assert_eq!(expected["dataplaneInsight"]["subscriptions"][0]["connectTime"], OPEN);
 }
 
@@ -163,7 +165,7 @@ async fn proxy_status_reflects_application_health() {
         }
         proxy.spec = canonical_spec(&spec).unwrap();
         let state = snapshot([proxy.clone(), connected("east", "1", false), running(&proxy)]);
-        let higuma = view(&api, &state, &proxy)["higuma"].clone();
+        let higuma = view(&Context::new(&api), &state, &proxy)["higuma"].clone();
         (higuma["status"].clone(), higuma["reason"].clone())
     };
     assert_eq!(overview([true, true]), (json!("Online"), Value::Null));
@@ -223,7 +225,7 @@ async fn reports_zone_status() {
         ("disabled", "Offline", None, None, Some("the zone is disabled")),
     ] {
         let zone = if name == "disabled" { zone(name).disabled() } else { zone(name) };
-        let overview = view(&api, &state, &zone.resource(Owner::Global, 3));
+        let overview = view(&Context::new(&api), &state, &zone.resource(Owner::Global, 3));
         let higuma = json!({"version": version, "upToDate": up_to_date, "status": status,
             "reason": reason});
         assert_eq!(
@@ -294,7 +296,7 @@ async fn reports_proxy_status() {
         ),
         ("unused ingress", &east, &ingress("lost", "west"), "Unknown", None, Some("no address")),
     ] {
-        let overview = view(api, &state, proxy)["higuma"].clone();
+        let overview = view(&Context::new(api), &state, proxy)["higuma"].clone();
         assert_eq!(overview["status"], status, "{case}: {overview}");
         assert_eq!(overview["version"], json!(version), "{case}: {overview}");
         assert_eq!(overview["reason"], json!(reason), "{case}: {overview}");

@@ -236,11 +236,12 @@ async fn revoke(
     request: Request,
 ) -> Result<ApiResponse, ApiError> {
     let (kind, id) = (params.token_kind(&api)?, normalize_id(&params.id));
-    let is_certificate = matches!(kind, TokenKind::Dataplane { .. }) && is_serial(&id);
+    let is_certificate =
+        matches!(kind, TokenKind::Dataplane { .. }) && parse_serial(&params.id).is_some();
     if !is_token_id(&id) && !is_certificate {
         let reason = format!(
             "invalid token ID {id:?}: expected an ID such as \
-             0b7f6c1e-3d52-4c5e-9a51-0f3c6f0f7a11; no token was revoked"
+             0b7f6c1e-3d52-4c5e-9a51-0f3c6f0f7a11, or serial=HEX for a proxy's certificate; no token was revoked"
         );
         return Err(ApiError::invalid(ACTION, vec![violation("id", &reason)]));
     }
@@ -293,19 +294,23 @@ async fn update_revocations(
     .await
 }
 
-/// Normalizes an ID. Tools print a serial number in either case, with or without colons and leading zeros.
 fn normalize_id(id: &str) -> String {
-    let id = id.replace(':', "").to_ascii_lowercase();
-    let digits = id.trim_start_matches('0');
-    let padding = "0".repeat(digits.len() % 2);
-    let serial = padding + digits;
-    if is_serial(&serial) { serial } else { id }
+    parse_serial(id).unwrap_or_else(|| id.replace(':', "").to_ascii_lowercase())
 }
 
-/// Returns whether `text` is a serial number from `higuma generate dataplane-tls`: 20 bytes without
-/// leading zeros. A UUID without dashes is shorter.
-fn is_serial(text: &str) -> bool {
-    (34..=40).contains(&text.len()) && text.bytes().all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f'))
+/// Parses a serial number, which tools print in either case, with or without colons and leading zeros.
+///
+/// Those of `higuma generate dataplane-tls` have 20 bytes. A shorter one could be a mistyped UUID, so it needs
+/// OpenSSL's prefix `serial=`.
+fn parse_serial(id: &str) -> Option<String> {
+    let id = id.replace(':', "").to_ascii_lowercase();
+    let explicit = id.strip_prefix("serial=");
+    let digits = explicit.unwrap_or(&id).trim_start_matches('0');
+
+    let min_digits = if explicit.is_some() { 1 } else { 33 };
+    let is_serial = (min_digits..=40).contains(&digits.len())
+        && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    is_serial.then(|| "0".repeat(digits.len() % 2) + digits)
 }
 
 fn list_response(snapshot: &Snapshot, items: Vec<Value>) -> ApiResponse {
@@ -325,6 +330,12 @@ pub(super) fn violation(field: &str, reason: &str) -> Violation {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_serial_number_needs_a_prefix() {
+        assert_eq!(parse_serial("serial=00:0A:1B").as_deref(), Some("0a1b"));
+        assert_eq!(parse_serial(&"ab".repeat(16)), None);
+    }
 
     #[test]
     fn leading_zeros_do_not_change_a_serial_number() {

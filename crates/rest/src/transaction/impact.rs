@@ -43,8 +43,11 @@ pub(crate) async fn plan(call: Call) -> Result<ApiResponse, ApiError> {
     let query = axum::extract::Query::try_from_uri(&parts.uri)
         .map_err(|it| invalid(vec![violation("", it.body_text())]))?;
     let PlanQuery { strict, shadow } = query.0;
-    let body: serde_json::Value = body::parse(&parts, body).await?;
-    let bytes = body.to_string().len();
+    body::require_json(&parts.headers)?;
+    let body = body::read(body).await?;
+
+    let _turn = api.start_change(&caller, body.len()).await?;
+    let body = body::json(&body)?;
     let limit = if caller.is_admin() { MAX_BULK_OPERATIONS } else { MAX_OPERATIONS };
     let ops = match shadow.is_some() && body == serde_json::json!({"operations": []}) {
         true => Vec::new(),
@@ -59,7 +62,6 @@ pub(crate) async fn plan(call: Call) -> Result<ApiResponse, ApiError> {
     });
     missing.map_or(Ok(()), |reason| Err(ApiError::forbidden(&caller, reason)))?;
 
-    let _turn = api.start_change(&caller, bytes).await?;
     let before =
         api.store.read(Consistency::Linearizable).await.map_err(|error| (ACTION, error))?;
     shadow.as_ref().map(|mesh| read::require_mesh(&before, mesh)).transpose()?;

@@ -24,7 +24,8 @@ use tower::ServiceExt as _;
 
 use super::body::{StallDetector, TrackedBody};
 use super::executor::{Executor, InlineStreams};
-use super::{HEADER_TIMEOUT, Limits, Peer};
+use super::queue::AddressQueues;
+use super::{HEADER_TIMEOUT, Limits, Peer, address_key};
 use crate::coarse::CoarseTimer;
 use crate::slots::Slot;
 
@@ -41,6 +42,7 @@ const SMALL_WINDOW: u32 = 128 << 10;
 pub(super) struct Connection {
     pub(super) router: Router,
     pub(super) tls: Option<super::Tls>,
+    pub(super) queues: Option<Arc<AddressQueues>>,
     pub(super) addr: SocketAddr,
     pub(super) slot: Arc<Slot>,
     pub(super) stop: CancellationToken,
@@ -58,6 +60,10 @@ impl Connection {
         if let Some(timeout) = self.limits.unacknowledged {
             let socket = socket2::SockRef::from(&stream);
             socket.set_tcp_user_timeout(Some(timeout)).context("user timeout")?;
+        }
+
+        if let Some(queues) = &self.queues {
+            queues.wait_for_turn(&address_key(self.addr), &self.slot).await;
         }
 
         match &self.tls {
@@ -99,7 +105,7 @@ impl Connection {
         let (reader, writer) = tokio::io::split(stream);
         let stream = tokio::io::join(Cursor::new(start).chain(reader), writer);
 
-        let Self { router, slot, stop, limits, .. } = self;
+        let Self { router, queues, slot, stop, limits, .. } = self;
         let detector = Arc::<StallDetector>::default();
         let shared = (slot.clone(), detector.clone());
         let client =
@@ -110,7 +116,13 @@ impl Connection {
             if let Some(client) = &client {
                 in_request.protect(client);
             }
+            let queues = queues.clone();
+            let slot = shared.0.clone();
             async move {
+                if let Some(queues) = queues {
+                    queues.wait_for_turn(&peer.network(), &slot).await;
+                }
+
                 let mut request = request.map(Body::new);
                 request.extensions_mut().insert(peer);
                 request.extensions_mut().insert(in_request.clone());

@@ -263,6 +263,7 @@ async fn closes_silent_connection() {
         let addr: SocketAddr = "127.0.0.1:1".parse().expect("address");
         let connection = Connection {
             router: Router::new(),
+            queues: None,
             tls: None,
             addr,
             slot: Slots::new(1).acquire(addr.ip()).expect("free slot"),

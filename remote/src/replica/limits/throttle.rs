@@ -9,13 +9,16 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use higuma_serve::Turns;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio::time::Instant;
 
 /// The CPU time of each poll that is not charged.
 const FREE_CPU_TIME: Duration = Duration::from_millis(2);
 /// Beyond that, a group gets one part in this many of a core.
 const CORE_SHARES: u32 = 4;
+/// How many requests of a client run between other tasks. If a fleet connects one proxy at a time, the early ones get a
+/// separate update for each of the later ones.
+const BATCH_SIZE: usize = 16;
 
 /// Who pays for a request.
 pub(crate) struct Payer {
@@ -26,6 +29,8 @@ pub(crate) struct Payer {
 
 pub(crate) struct Throttle {
     turns: Turns,
+    /// While its group is in debt, a client runs one request at a time.
+    turns_in_debt: Turns,
     /// When each group has paid for its expensive requests. This is not a lock, because a client can stop its own
     /// requests from being polled.
     debts: Mutex<HashMap<Arc<str>, Instant>>,
@@ -42,22 +47,22 @@ impl Wake for Wakeup {
 
 impl Throttle {
     pub(super) fn new() -> Self {
-        Self { turns: Turns::new(1), debts: Mutex::default() }
+        Self {
+            turns: Turns::new(BATCH_SIZE),
+            turns_in_debt: Turns::new(1),
+            debts: Mutex::default(),
+        }
     }
 
-    /// Runs `request` so that all requests of its client take turns with other tasks as if they were one. It has no turn
-    /// while it waits.
+    /// Runs `request` so that the requests of its client take turns with other tasks. It has no turn while it waits.
     pub(crate) async fn run<T>(&self, payer: Payer, request: impl Future<Output = T>) -> T {
         let wakeup = Arc::<Wakeup>::default();
         let waker = Waker::from(wakeup.clone());
         let mut request = pin!(request);
         loop {
             let turn = self.turns.acquire(&payer.client).await;
-            let paid_at = self.debts().get(&payer.group).copied();
-            match paid_at.filter(|time| *time > Instant::now()) {
-                Some(time) => tokio::time::sleep_until(time).await,
-                None => tokio::task::yield_now().await,
-            }
+            tokio::task::yield_now().await;
+            let turn_in_debt = self.wait_until_paid(&payer).await;
 
             let start = Instant::now();
             let cpu_time_at_start = higuma_meter::thread_cpu_time();
@@ -65,6 +70,7 @@ impl Throttle {
             let cpu_time = higuma_meter::thread_cpu_time().saturating_sub(cpu_time_at_start);
             // A simulation's clock stands still meanwhile, which keeps it deterministic.
             self.charge(&payer.group, start, cpu_time.min(start.elapsed()));
+            drop(turn_in_debt);
             drop(turn);
 
             match poll {
@@ -72,6 +78,18 @@ impl Throttle {
                 Poll::Pending => wakeup.0.notified().await,
             }
         }
+    }
+
+    async fn wait_until_paid(&self, payer: &Payer) -> Option<OwnedSemaphorePermit> {
+        let paid_at =
+            || self.debts().get(&payer.group).copied().filter(|time| *time > Instant::now());
+        paid_at()?;
+
+        let turn = self.turns_in_debt.acquire(&payer.client).await;
+        if let Some(time) = paid_at() {
+            tokio::time::sleep_until(time).await;
+        }
+        Some(turn)
     }
 
     fn charge(&self, group: &Arc<str>, start: Instant, cpu_time: Duration) {
@@ -105,7 +123,7 @@ mod tests {
             requests
                 .spawn(async move { throttle.run(payer(client, client), async { client }).await });
         }
-        assert!(requests.join_all().await[..5].contains(&"shop"));
+        assert!(requests.join_all().await[..3 * BATCH_SIZE].contains(&"shop"));
     }
 
     #[tokio::test(start_paused = true)]

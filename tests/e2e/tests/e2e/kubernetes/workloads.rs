@@ -62,7 +62,35 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     check_identity(cluster).await?;
     check_quota(cluster).await?;
     check_egress(cluster).await?;
-    check_withdrawn_name(cluster).await
+    check_label_change(cluster).await?;
+    check_withdrawn_name(cluster).await?;
+    check_self_granted_name(cluster).await
+}
+
+/// A label can put a policy into effect, so it must outdate the conditions at once.
+async fn check_label_change(cluster: &Cluster) -> Result<()> {
+    let patch = json!({"metadata": {"labels": {"team": "a"}}});
+    let label =
+        format!("kubectl -n shop patch meshhttproute api --type merge -o json -p '{patch}'");
+    let labeled: Value = cluster.run(&label).await?.parse()?;
+    assert_ne!(
+        labeled["metadata"]["generation"],
+        labeled["status"]["conditions"][1]["observedGeneration"]
+    );
+    cluster.run("kubectl -n shop wait --for=condition=Accepted meshhttproute/api").await.map(drop)
+}
+
+async fn check_self_granted_name(cluster: &Cluster) -> Result<()> {
+    cluster
+        .run("kubectl -n shop create rolebinding owner --clusterrole cluster-admin --user owner")
+        .await?;
+    let annotate = "kubectl --as owner annotate --overwrite namespace shop";
+    cluster.wait_for(&format!("{annotate} team=a"), "annotated").await?;
+
+    let error =
+        cluster.run(&format!("! {annotate} higuma.io/allowed-services=billing 2>&1")).await?;
+    assert!(error.contains("ask a cluster administrator"), "{error}");
+    Ok(())
 }
 
 /// Makes a pod's proxy invalid, so that the zone cannot update it, and then withdraws its service name.

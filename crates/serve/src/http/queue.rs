@@ -1,0 +1,91 @@
+//! Fair scheduling of clients that are not authenticated yet.
+//!
+//! The runtime is fair to tasks, and a client decides how many of those it has.
+
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+
+use crate::slots::Slot;
+use crate::{Budget, Throttle, Turns};
+
+/// The connections and requests that an address starts without waiting.
+const STARTS_PER_MINUTE: u64 = 600;
+/// A connection with at most this many requests can always wait. An agent needs no more.
+const FREE_REQUESTS: usize = 8;
+/// The waiting requests of all other connections. Each has up to 16 KiB of HTTP/2 headers.
+const MAX_WAITING: usize = 4096;
+
+/// The connections and requests that wait at one listener.
+pub(super) struct AddressQueues {
+    starts: Throttle,
+    turns: Turns,
+    waiting: Budget,
+}
+
+impl AddressQueues {
+    pub(super) fn new() -> Arc<Self> {
+        Arc::new(Self {
+            starts: Throttle::default(),
+            turns: Turns::new(1),
+            waiting: Budget::new(MAX_WAITING),
+        })
+    }
+
+    /// Waits until a `connection` from `address`, or its next request, may start. If too many wait, this closes the
+    /// connection and never returns: an error response would only make room for another request.
+    pub(super) async fn wait_for_turn(self: &Arc<Self>, address: &Arc<str>, connection: &Slot) {
+        if self.starts.delay(address).is_zero() {
+            return self.starts.charge(address, 1, STARTS_PER_MINUTE);
+        }
+
+        let permit = self.waiting.try_acquire(address, 1);
+        if permit.is_none() && connection.requests() > FREE_REQUESTS {
+            connection.evict();
+            return std::future::pending().await;
+        }
+
+        // In a task of its own, because the caller's may be busy with another stream when the turn comes.
+        let queues = self.clone();
+        let address = address.clone();
+        let mut waiting = JoinSet::new();
+        waiting.spawn(async move {
+            let _turn = queues.turns.acquire(&address).await;
+            tokio::task::yield_now().await;
+        });
+        waiting.join_next().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::time::Duration;
+
+    use futures::FutureExt as _;
+
+    use super::*;
+    use crate::slots::Slots;
+
+    #[tokio::test(start_paused = true)]
+    async fn flood_loses_its_connection_and_blocks_no_other() {
+        let queues = AddressQueues::new();
+        let slots = Slots::new(2);
+        let flooding = slots.acquire(Ipv4Addr::LOCALHOST.into()).unwrap();
+        let other = slots.acquire(Ipv4Addr::LOCALHOST.into()).unwrap();
+        let nat = Arc::from("nat");
+
+        // These are never polled again.
+        let mut requests = Vec::new();
+        while flooding.evicted().now_or_never().is_none() {
+            assert!(requests.len() < 2 * MAX_WAITING);
+            let mut turn = Box::pin(queues.wait_for_turn(&nat, &flooding));
+            turn.as_mut().now_or_never();
+            requests.push((flooding.request(), turn));
+        }
+
+        assert!(queues.wait_for_turn(&"elsewhere".into(), &other).now_or_never().is_some());
+        let behind_nat = queues.wait_for_turn(&nat, &other);
+        tokio::time::timeout(Duration::from_secs(1), behind_nat).await.unwrap();
+    }
+}
