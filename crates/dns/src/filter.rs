@@ -10,7 +10,7 @@ use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs as _};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -19,9 +19,9 @@ use hickory_proto::rr::{RData, Record, RecordType};
 use higuma_model::capability::is_local_address;
 use higuma_model::hostname::{FilteredName, MAX_FILTERED_ADDRESSES};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::codec::LengthDelimitedCodec;
 
 use crate::{reply, tcp};
@@ -30,12 +30,17 @@ use crate::{reply, tcp};
 /// rest of its mesh, and one mesh must not hold up the others at an egress.
 const DOMAIN_LIMITS: Limits = Limits { lookups: 8, queries: 512 };
 const MESH_LIMITS: Limits = Limits { lookups: 64, queries: 2048 };
+/// Envoy derives one timeout from the latency of all names, which can be as short as 250 ms. A slower name gets its
+/// previous answer, so that the quick names of one mesh cannot make it fail forever.
+const QUICK_LOOKUP: Duration = Duration::from_millis(150);
+/// How long that answer is kept. Envoy asks every 5 seconds.
+const MAX_ANSWER_AGE: Duration = Duration::from_secs(60);
 /// Envoy has retried a query by then.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 /// Envoy uses one, and only while it has queries.
-const MAX_CONNECTIONS: usize = 16;
-/// The unanswered queries of a connection.
-const MAX_QUERIES: usize = 16 * MESH_LIMITS.queries;
+const MAX_CONNECTIONS: usize = 128;
+/// The unanswered queries of a connection: as many as there are message IDs.
+const MAX_QUERIES: usize = 1 << 16;
 const MAX_QUERY_BYTES: usize = 1232;
 /// Envoy refreshes names at its own interval.
 const TTL_S: u32 = 5;
@@ -43,7 +48,7 @@ const TTL_S: u32 = 5;
 #[derive(Clone, Copy)]
 struct Limits {
     lookups: usize,
-    /// Includes those that wait. Envoy asks for both address families of all names at once.
+    /// Includes those that wait. Envoy asks for all names at once.
     queries: usize,
 }
 
@@ -59,18 +64,64 @@ struct Slot {
     _permits: [OwnedSemaphorePermit; 2],
 }
 
+type Answer = Result<Vec<IpAddr>, ResponseCode>;
+
+/// The lookups in progress and the latest slow answers, by the name in the query.
+#[derive(Default)]
+struct Lookups {
+    running: HashMap<String, watch::Receiver<Option<Answer>>>,
+    slow: HashMap<String, SlowAnswer>,
+    /// These outlive their queries.
+    tasks: JoinSet<()>,
+}
+
+struct SlowAnswer {
+    answer: Answer,
+    received_at: Instant,
+}
+
+impl Lookups {
+    fn finish(&mut self, name: String, answer: &Answer, duration: Duration) {
+        self.running.remove(&name);
+        if *answer == Err(ResponseCode::ServFail) {
+            return;
+        }
+        self.slow.remove(&name);
+        if duration < QUICK_LOOKUP {
+            return;
+        }
+
+        // Sweeping only a full table keeps this cheap with thousands of names.
+        if self.slow.len() == self.slow.capacity() {
+            self.slow.retain(|_, slow| slow.received_at.elapsed() < MAX_ANSWER_AGE);
+            self.slow.reserve(self.slow.len());
+        }
+        self.slow.insert(name, SlowAnswer { answer: answer.clone(), received_at: Instant::now() });
+    }
+
+    fn previous_answer(&self, name: &str) -> Option<Answer> {
+        let slow = self.slow.get(name)?;
+        (slow.received_at.elapsed() < MAX_ANSWER_AGE).then(|| slow.answer.clone())
+    }
+}
+
 type FilterCallback = dyn Fn(&str, IpAddr) + Send + Sync;
 
 /// Answers Envoy's address queries with the system's resolver.
 pub struct FilteringResolver {
     pools: Mutex<HashMap<String, Weak<Pool>>>,
+    lookups: Mutex<Lookups>,
     on_filtered: Box<FilterCallback>,
 }
 
 impl FilteringResolver {
     /// Creates a resolver that calls `on_filtered` with each name and address that it omits.
     pub fn new(on_filtered: impl Fn(&str, IpAddr) + Send + Sync + 'static) -> Arc<Self> {
-        Arc::new(Self { pools: Mutex::default(), on_filtered: Box::new(on_filtered) })
+        Arc::new(Self {
+            pools: Mutex::default(),
+            lookups: Mutex::default(),
+            on_filtered: Box::new(on_filtered),
+        })
     }
 
     /// Serves `listener` until the future is dropped.
@@ -117,7 +168,7 @@ impl FilteringResolver {
         }
     }
 
-    async fn respond(&self, mut message: Message) -> Message {
+    async fn respond(self: &Arc<Self>, mut message: Message) -> Message {
         let result = self.records(&message).await;
 
         message.metadata = Metadata::response_from_request(&message.metadata);
@@ -133,7 +184,7 @@ impl FilteringResolver {
         message
     }
 
-    async fn records(&self, query: &Message) -> Result<Vec<Record>, ResponseCode> {
+    async fn records(self: &Arc<Self>, query: &Message) -> Result<Vec<Record>, ResponseCode> {
         let [question] = &query.queries[..] else { return Err(ResponseCode::FormErr) };
         let wants_ipv4 = match question.query_type() {
             RecordType::A => true,
@@ -144,21 +195,59 @@ impl FilteringResolver {
         let name = question.name().to_ascii().to_ascii_lowercase();
         let name = name.trim_end_matches('.');
         let filtered = FilteredName::parse(name);
-        let FilteredName { host, mesh } = filtered.unwrap_or(FilteredName { host: name, mesh: "" });
 
         let mut records = Vec::new();
-        for ip in self.lookup(host, mesh).await.map_err(|error| response_code(&error))? {
+        for ip in self.answer(name).await? {
             if ip.is_ipv4() != wants_ipv4 {
                 continue;
             }
-            if filtered.is_some() && is_local_address(ip) {
+            if let Some(FilteredName { host, .. }) = filtered
+                && is_local_address(ip)
+            {
                 (self.on_filtered)(host, ip);
                 continue;
             }
             records.push(Record::from_rdata(question.name().clone(), TTL_S, RData::from(ip)));
         }
-        records.truncate(MAX_FILTERED_ADDRESSES);
         Ok(records)
+    }
+
+    async fn answer(self: &Arc<Self>, name: &str) -> Answer {
+        let mut lookup = self.start_lookup(name);
+        let is_slow = timeout(QUICK_LOOKUP, lookup.wait_for(Option::is_some)).await.is_err();
+        if is_slow && let Some(previous) = self.lookups().previous_answer(name) {
+            return previous;
+        }
+
+        let answer = lookup.wait_for(Option::is_some).await;
+        answer.ok().and_then(|answer| answer.clone()).unwrap_or(Err(ResponseCode::ServFail))
+    }
+
+    /// Starts a lookup unless one is running. Both address families and Envoy's retries share it.
+    fn start_lookup(self: &Arc<Self>, name: &str) -> watch::Receiver<Option<Answer>> {
+        let mut lookups = self.lookups();
+        if let Some(running) = lookups.running.get(name) {
+            return running.clone();
+        }
+
+        let (sender, receiver) = watch::channel(None);
+        let resolver = self.clone();
+        let name = name.to_owned();
+        lookups.running.insert(name.clone(), receiver.clone());
+        while lookups.tasks.try_join_next().is_some() {}
+        lookups.tasks.spawn(async move {
+            let start = Instant::now();
+            let FilteredName { host, mesh } =
+                FilteredName::parse(&name).unwrap_or(FilteredName { host: &name, mesh: "" });
+            let answer = resolver.lookup(host, mesh).await.map_err(|error| response_code(&error));
+            resolver.lookups().finish(name, &answer, start.elapsed());
+            sender.send_replace(Some(answer));
+        });
+        receiver
+    }
+
+    fn lookups(&self) -> MutexGuard<'_, Lookups> {
+        self.lookups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn pool(&self, name: String, limits: Limits) -> Arc<Pool> {
@@ -203,7 +292,11 @@ impl FilteringResolver {
         let mut ips: Vec<_> = addresses.map(|address| address.ip()).collect();
         ips.sort_unstable();
         ips.dedup();
-        Ok(ips)
+        let families = ips.chunk_by(|a, b| a.is_ipv4() == b.is_ipv4());
+        Ok(families
+            .flat_map(|family| family.iter().take(MAX_FILTERED_ADDRESSES))
+            .copied()
+            .collect())
     }
 }
 
@@ -282,6 +375,23 @@ mod tests {
             answers.push(response.answers.len());
         }
         assert_eq!(answers[0], 1);
+    }
+
+    #[tokio::test]
+    async fn answer_that_came_too_late_serves_the_next_query() {
+        const NAME: &str = "192.0.2.1";
+        let resolver = FilteringResolver::new(|_, _| {});
+        let block_lookups = || {
+            futures::future::join_all((0..DOMAIN_LIMITS.lookups).map(|_| resolver.slots(NAME, "")))
+        };
+
+        let slots = block_lookups().await;
+        assert!(timeout(QUICK_LOOKUP, resolver.answer(NAME)).await.is_err());
+        assert!(timeout(QUICK_LOOKUP, resolver.answer(NAME)).await.is_err());
+        drop(slots);
+
+        let _slots = block_lookups().await;
+        assert_eq!(resolver.answer(NAME).await, Ok(vec![NAME.parse().unwrap()]));
     }
 
     #[tokio::test]

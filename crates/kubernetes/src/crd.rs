@@ -49,7 +49,7 @@ fn for_kind(kind: Kind) -> Value {
         properties["spec"] = json!({"type": "object", "properties": fields, ANY: true});
     }
     properties[LABELS_GENERATION] = json!({"type": "integer",
-        "description": "The generation in which the labels last changed. The injector sets it."});
+        "description": "Changes with the labels. The injector sets it."});
     properties["status"] = json!({"type": "object", ANY: true,
         "description": "The conditions Accepted and Converged, which the control plane sets."});
     let root =

@@ -79,7 +79,7 @@ pub struct PodProxy {
 /// The reason a pod has no proxy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PodError {
-    /// The pod was deleted, or is so new that its event has not arrived.
+    /// The pod was deleted, has lost its sandbox, or is so new that its event has not arrived.
     #[error("the zone does not know pod {0} with this UID and the label {PROXY_LABEL}")]
     Unknown(String),
     /// A later attempt may succeed.
@@ -126,6 +126,11 @@ impl Cluster {
             let reason = "the pod is not registered, and the zone cannot reach its API server";
             return stored.and_then(stored_proxy).ok_or_else(|| PodError::Pending(reason.into()));
         }
+
+        let address = self.pod_address(&identity.namespace, &identity.name);
+        if stored.is_some() && address.is_none() {
+            return Err(PodError::Unknown(key.name().to_owned()));
+        }
         if self.pods.is_omitted(&identity.namespace, &identity.name) {
             if stored.is_some_and(|stored| self.has_withdrawn_name(stored)) {
                 return Err(PodError::Unknown(key.name().to_owned()));
@@ -135,16 +140,13 @@ impl Cluster {
             let Some(mut proxy) = stored.and_then(stored_proxy) else {
                 return Err(PodError::Pending(reason));
             };
-            if let Some(address) = self.pod_address(&identity.namespace, &identity.name) {
-                proxy.document.spec["networking"]["address"] = address.to_string().into();
-            }
+            proxy.document.spec["networking"]["address"] = json!(address);
             return Ok(PodProxy { problems: vec![reason], ..proxy });
         }
 
         let pod = self.pods.get(&identity.namespace, &identity.name);
         let pod = pod.filter(|pod| pod.uid == identity.uid && keys(key.name(), pod).contains(key));
         let pod = pod.ok_or_else(|| PodError::Unknown(key.name().to_owned()))?;
-        let address = pod.addresses.first();
         let address = address.ok_or_else(|| PodError::Pending("the pod has no IP yet".into()))?;
         let mut builder = Builder {
             cluster: self,
@@ -194,10 +196,9 @@ impl Cluster {
     /// Returns whether a stored Dataplane has an address that its pod has released, and that any other may get.
     pub fn has_released_address(&self, stored: &Resource) -> bool {
         let Some((name, namespace)) = stored.key.name().rsplit_once('.') else { return false };
-        let Some(address) = self.pod_address(namespace, name) else { return false };
         let Ok(dataplane) = stored.decode::<Dataplane>() else { return false };
         self.uid().is_some_and(|uid| stored.source_cluster() == Some(uid))
-            && dataplane.networking.address.parse() != Ok(address)
+            && dataplane.networking.address.parse().ok() != self.pod_address(namespace, name)
     }
 
     /// Returns the proxies that may be defined differently than in `before`.

@@ -225,8 +225,8 @@ async fn check_workload(review: Review) -> Review {
 /// Marks the conditions of an object as outdated. The API server calls it when the labels change.
 async fn increment_generation(review: Review) -> Review {
     respond(review, async |request, _| {
-        let previous = request.old_object.as_ref().and_then(|old| old.metadata.generation);
-        let next = previous.unwrap_or_default().saturating_add(1);
+        let old = request.old_object.as_ref().context("expected an update")?;
+        let next = old.data[crd::LABELS_GENERATION].as_i64().unwrap_or_default().wrapping_add(1);
         let patch = json_patch::diff(&json!({}), &json!({crd::LABELS_GENERATION: next}));
         Ok((patch, Vec::new()))
     })

@@ -96,7 +96,7 @@ pub(crate) struct Pod {
     pub(crate) uid: String,
     pub(crate) labels: Labels,
     pub(crate) annotations: Labels,
-    /// The primary address comes first.
+    /// The primary address comes first. Empty while the pod has no sandbox.
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) host_address: Option<IpAddr>,
     /// The name of its Deployment, CronJob or other controller, or else its own.
@@ -138,7 +138,17 @@ impl Retained for Pod {
         let ports = containers.flat_map(|container| items(&container["ports"])).filter(is_tcp);
         let ports = ports
             .filter_map(|it| Some((it["name"].as_str()?.to_owned(), port(&it["containerPort"])?)));
-        let addresses = items(&status["podIPs"]).iter().map(|entry| text(&entry["ip"]));
+
+        let has_condition = |name: &str, value: &str| {
+            items(&status["conditions"])
+                .iter()
+                .any(|it| it["type"] == name && it["status"] == value)
+        };
+        let is_ready = has_condition("Ready", "True");
+        // The status keeps the IPs of a stopped sandbox, although other pods can get them.
+        let lacks_sandbox = !is_ready && has_condition("PodReadyToStartContainers", "False");
+        let addresses = if lacks_sandbox { &[] } else { items(&status["podIPs"]) };
+        let addresses = addresses.iter().map(|entry| text(&entry["ip"]));
         Some(Self {
             uid: metadata.uid?,
             labels,
@@ -147,9 +157,7 @@ impl Retained for Pod {
             host_address: text(&status["hostIP"]).parse().ok(),
             workload: workload.or(metadata.name)?,
             ports: ports.take(MAX_NAMED_PORTS).collect(),
-            is_ready: items(&status["conditions"])
-                .iter()
-                .any(|it| it["type"] == "Ready" && it["status"] == "True"),
+            is_ready,
             is_terminating: metadata.deletion_timestamp.is_some(),
         })
     }

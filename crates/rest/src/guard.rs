@@ -17,6 +17,7 @@ use crate::error::{Action, ApiError};
 use crate::index::LIMITED_USER;
 use crate::permission::{RequiredPermission, Rule};
 use crate::response::ApiResponse;
+use crate::shares::off_workers;
 use crate::{body, cluster, local_admin, routes, tokens};
 
 /// Total bytes of in-flight requests from token users, and the minimum charge per request. Together
@@ -45,8 +46,12 @@ async fn serve(api: &Api, request: Request, next: Next) -> Result<Response, ApiE
 
     parts.extensions.insert(caller.clone());
     let is_read = parts.method.is_safe();
+    let is_admin_query = caller.is_admin() && is_read && !reads_one_resource(&parts);
     let handler = next.run(Request::from_parts(parts, body));
-    let response = if caller.is_admin() || caller.is_anonymous() {
+    let response = if is_admin_query {
+        // Tenants and zones decide how much there is to list or check.
+        off_workers(handler).await
+    } else if caller.is_admin() || caller.is_anonymous() {
         handler.await
     } else {
         let handler = LIMITED_USER.scope(caller.name.clone(), handler);
@@ -61,6 +66,11 @@ async fn serve(api: &Api, request: Request, next: Next) -> Result<Response, ApiE
         caller.require_valid_token(&api.store.snapshot())?;
     }
     Ok(response)
+}
+
+fn reads_one_resource(request: &Parts) -> bool {
+    let found = routes::find(&request.method, request.uri.path());
+    found.is_some_and(|(route, params)| matches!(route.rule, Rule::Read) && params.name.is_some())
 }
 
 /// When a token is checked again. It is verified against this node's state, which may lack a

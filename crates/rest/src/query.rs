@@ -21,6 +21,8 @@ pub(crate) struct Query {
     pub(crate) disable_mtls: bool,
     pub(crate) size: usize,
     pub(crate) offset: usize,
+    /// The `MESH/NAME` of the resource that precedes the page. It overrides `offset`, which other writers can shift.
+    pub(crate) after: Option<String>,
     /// Substring filter on the display name.
     pub(crate) name: String,
     /// Labels that a listed resource must have.
@@ -41,6 +43,7 @@ impl Query {
             disable_mtls: false,
             size: DEFAULT_SIZE,
             offset: 0,
+            after: None,
             name: String::new(),
             labels: Vec::new(),
             tags: Vec::new(),
@@ -78,6 +81,10 @@ impl Query {
             ("offset", _) => {
                 self.offset =
                     value.parse().map_err(|_| violation(key, "must be the offset of a page"))?;
+            }
+            ("after", _) if value.contains('/') => self.after = Some(value.to_owned()),
+            ("after", _) => {
+                return Err(violation(key, "must be MESH/NAME, as in the URL of the next page"));
             }
             ("name", _) => value.clone_into(&mut self.name),
             ("format", "universal") => {}

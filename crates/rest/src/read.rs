@@ -100,7 +100,7 @@ pub(crate) async fn list(
     request: &Parts,
     show: impl Fn(&Snapshot, &Resource) -> Value,
 ) -> Result<ApiResponse, ApiError> {
-    let (snapshot, query) = snapshot(api, Action::List, &request.uri).await?;
+    let (snapshot, mut query) = snapshot(api, Action::List, &request.uri).await?;
     mesh.filter(|_| kind.scope() == Scope::Mesh)
         .map(|mesh| require_mesh(&snapshot, mesh))
         .transpose()?;
@@ -111,10 +111,20 @@ pub(crate) async fn list(
         .filter(|resource| caller.can_read(&resource.key) && is_visible(&resource.key))
         .filter(|resource| query.matches(resource))
         .collect();
+    if let Some((mesh, name)) = query.after.as_deref().and_then(|after| after.split_once('/')) {
+        let after = Key::new(kind, mesh, name);
+        query.offset = matching.partition_point(|resource| resource.key <= after);
+    }
+
     let List { total, items: mut page, mut next } = page(request, &query, matching);
     if let Some(length) = shortened_length(&snapshot, &page) {
         page.truncate(length);
         next = Some(next_page(request, &query, query.offset + length));
+    }
+    if let Some(next) = &mut next
+        && let Some(last) = page.last()
+    {
+        *next = format!("{next}&after={}/{}", last.key.mesh(), last.key.name());
     }
 
     let mut items: Vec<Value> = page.iter().map(|resource| show(&snapshot, resource)).collect();
@@ -199,7 +209,7 @@ fn next_page(request: &Parts, query: &Query, offset: usize) -> String {
     let mut url = format!("{scheme}://{host}{path}?size={}&offset={offset}", query.size);
     for pair in request.uri.query().unwrap_or_default().split('&') {
         let key = pair.split('=').next().unwrap_or_default();
-        if !key.is_empty() && key != "size" && key != "offset" {
+        if !["", "size", "offset", "after"].contains(&key) {
             url.push('&');
             url.push_str(pair);
         }

@@ -59,8 +59,7 @@ impl Shares {
         handler: impl Future<Output = Response>,
     ) -> Result<Response, ApiError> {
         let _turn = self.reads.acquire(user).await;
-        let mut handler = pin!(handler);
-        let response = poll_fn(|context| run_blocking(|| handler.as_mut().poll(context))).await;
+        let response = off_workers(handler).await;
 
         if response.body().size_hint().exact().is_none() {
             return Ok(response.map(|body| self.watch(user.clone(), body)));
@@ -96,6 +95,12 @@ impl Shares {
         });
         Body::from_stream(events.map(Ok::<_, Infallible>))
     }
+}
+
+/// Runs a handler without occupying the runtime's workers, which also run Raft.
+pub(crate) async fn off_workers(handler: impl Future<Output = Response>) -> Response {
+    let mut handler = pin!(handler);
+    poll_fn(|context| run_blocking(|| handler.as_mut().poll(context))).await
 }
 
 /// A body that is charged until the connection has written it.

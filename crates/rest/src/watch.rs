@@ -27,7 +27,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use futures::stream;
 use higuma_model::Violation;
-use higuma_serve::Permit;
+use higuma_serve::{Permit, run_blocking};
 use higuma_store::{Change, HistoryError, WatchEvent, Watcher};
 use http::request::Parts;
 use http::{HeaderValue, StatusCode, header};
@@ -140,7 +140,13 @@ fn is_skipped(change: &Change) -> bool {
 }
 
 fn change_event(change: &Change) -> String {
-    event(Some(change.version), "change", &json!(history::change(change)))
+    /// About a millisecond of work.
+    const MAX_INLINE_BYTES: usize = 16 << 10;
+
+    let resources = change.edits.iter().flat_map(|edit| edit.before.iter().chain(&edit.after));
+    let bytes: usize = resources.map(|resource| resource.size()).sum();
+    let render = || event(Some(change.version), "change", &json!(history::change(change)));
+    if bytes > MAX_INLINE_BYTES { run_blocking(render) } else { render() }
 }
 
 /// Formats an event. Compact JSON has no newlines, so it fits in one data line.

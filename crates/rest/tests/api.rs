@@ -350,6 +350,10 @@ async fn paginates_lists() {
     }
     assert_eq!(names.len(), 5);
     assert!(names.is_sorted());
+
+    // A deletion on an earlier page hides nothing.
+    assert_eq!(server.call("DELETE", "/meshes/m0", &[], "").await.status, StatusCode::OK);
+    assert_eq!(server.get(&path).await.body["items"][0]["name"], "m4");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -324,7 +324,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -378,7 +378,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -455,7 +455,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -773,7 +773,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -973,7 +973,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -1237,7 +1237,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -1638,7 +1638,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -1802,7 +1802,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -2098,7 +2098,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -2641,7 +2641,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -2799,7 +2799,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -2920,7 +2920,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -3005,7 +3005,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -3100,7 +3100,7 @@ spec:
             description: The definition of the MeshService.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -3187,7 +3187,7 @@ spec:
             description: The definition of the MeshMultiZoneService.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -3272,7 +3272,7 @@ spec:
             description: The definition of the HostnameGenerator.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -3362,7 +3362,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -3841,7 +3841,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -4082,7 +4082,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -4325,7 +4325,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -4765,7 +4765,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -4981,7 +4981,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -5091,7 +5091,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -5462,7 +5462,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -5762,7 +5762,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -5923,7 +5923,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -6110,7 +6110,7 @@ spec:
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -6283,7 +6283,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -6400,7 +6400,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -6574,7 +6574,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -6931,7 +6931,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -7048,7 +7048,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -7120,7 +7120,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -7188,7 +7188,7 @@ spec:
             description: The definition of the MeshOpenTelemetryBackend.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -7422,7 +7422,7 @@ spec:
             description: The definition of the MeshExternalService.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -7614,7 +7614,7 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -7807,7 +7807,7 @@ spec:
             description: The definition of the MeshIdentity.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -7877,7 +7877,7 @@ spec:
             description: The definition of the MeshTrust.
           labelsGeneration:
             type: integer
-            description: The generation in which the labels last changed. The injector sets it.
+            description: Changes with the labels. The injector sets it.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true

@@ -289,7 +289,7 @@ async fn lead(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {
     }
 }
 
-/// Removes the disconnected proxies of pods that were deleted or got another IP, since their addresses will be reused.
+/// Removes the disconnected proxies of pods that were deleted or lost their IP, since their addresses will be reused.
 async fn sweep(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;

@@ -37,7 +37,7 @@ impl History {
     /// Returns the version up to which this node lacks changes that the cluster still retains.
     pub(super) fn missing_until(&self) -> Option<u64> {
         let state = self.shared.lock();
-        let (_, extent) = state.db.as_ref()?;
+        let (_, extent) = state.db.as_ref().filter(|_| state.can_backfill())?;
         (extent.compacted > state.ring.compacted()).then_some(extent.compacted)
     }
 
@@ -54,7 +54,7 @@ impl History {
         self.wait_for_version(until).await?;
         let range = compacted..until.saturating_add(1);
         let read = move |db: &_| page(db, &Filter::default(), &range, limit);
-        let (changes, before) = self.read(read).await?;
+        let (mut changes, before) = self.read(read).await?;
         {
             let state = self.shared.lock();
             if state.db.is_none() {
@@ -62,8 +62,10 @@ impl History {
             }
         }
         let above = before.map_or(compacted, |before| before.saturating_sub(1));
-        // Changes compacted during the read are compacted on every member.
-        Ok(Backfill { until, above: above.max(self.compacted()), changes })
+        // Changes that were compacted or trimmed during the read may be incomplete.
+        let above = above.max(self.compacted());
+        changes.retain(|change| change.version > above);
+        Ok(Backfill { until, above, changes })
     }
 
     /// Passes a peer's changes to the writer thread. Returns whether they were written in time.
@@ -98,7 +100,13 @@ impl HistoryDb {
 impl super::State {
     /// Takes the pending backfill if it still ends where the on-disk history starts.
     pub(super) fn take_backfill(&mut self, compacted: u64) -> Option<Step> {
-        self.backfill.take().filter(|backfill| backfill.until == compacted).map(Step::Backfill)
+        let backfill = self.backfill.take()?;
+        (backfill.until == compacted && self.can_backfill()).then_some(Step::Backfill(backfill))
+    }
+
+    /// Older changes would not lead up to the base state of a trimmed mesh.
+    fn can_backfill(&self) -> bool {
+        self.trimmed_version(None) == 0
     }
 }
 
@@ -106,6 +114,7 @@ impl From<&Backfill> for proto::BackfillReply {
     fn from(backfill: &Backfill) -> Self {
         let to_proto = |change: &Change| {
             let before = change.edits.iter().filter_map(|edit| edit.before.as_deref());
+            let change = &StoredChange::from(change);
             proto::backfill_reply::Change {
                 change: Some(change.into()),
                 before: before.map(Into::into).collect(),

@@ -14,7 +14,7 @@ const MAX_AGE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// Size of keys and values above which the oldest changes are compacted, excluding sled's overhead.
 /// About a million small changes.
 const MAX_BYTES: u64 = 256 << 20;
-/// Interval at which the leader checks the limits.
+/// Interval at which each node checks the limits.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Age and size limits for the history.
@@ -22,6 +22,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct RetentionLimits {
     pub(super) age: Duration,
     pub(super) bytes: u64,
+}
+
+impl RetentionLimits {
+    /// Returns how much of a history of `bytes` to remove. It shrinks to 75% of the limit, so that the next write does not
+    /// trigger another compaction.
+    pub(super) fn excess(self, bytes: u64) -> u64 {
+        if bytes > self.bytes { bytes - self.bytes / 4 * 3 } else { 0 }
+    }
 }
 
 const RETENTION: RetentionLimits = RetentionLimits { age: MAX_AGE, bytes: MAX_BYTES };
@@ -36,14 +44,9 @@ impl History {
         let (db, extent) = self.shared.lock().db.clone()?;
         let age = i64::try_from(limits.age.as_millis()).unwrap_or(i64::MAX);
         let oldest = Timestamp(now.0.saturating_sub(age));
-        let compacted = self.compacted();
+        let compacted = self.shared.lock().compacted_in_all_meshes();
         let until = extent.mark.version;
-        // Shrink to 75% of the limit so that the next write does not trigger another compaction.
-        let excess = match extent.bytes > limits.bytes {
-            true => extent.bytes.saturating_sub(limits.bytes / 4 * 3),
-            false => 0,
-        };
-        let excess = usize::try_from(excess).unwrap_or(usize::MAX);
+        let excess = usize::try_from(limits.excess(extent.bytes)).unwrap_or(usize::MAX);
         let target = tokio::task::spawn_blocking(move || {
             let by_age = db.version_at(oldest)?;
             let by_size = match excess {
@@ -64,7 +67,7 @@ impl History {
     }
 }
 
-/// A task that proposes compactions while this node is the leader.
+/// A task that [trims](super::trim) large meshes, and proposes compactions while this node is the leader.
 pub(crate) struct Compactor {
     pub(crate) store: Weak<Inner>,
     pub(crate) stop: CancellationToken,
@@ -81,6 +84,9 @@ impl Compactor {
 }
 
 async fn compact(store: &Store) {
+    if let Err(error) = store.history().trim(RETENTION).await {
+        tracing::debug!(%error, "failed to trim history");
+    }
     if store.leader() != Some(store.node()) {
         return;
     }

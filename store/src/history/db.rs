@@ -5,7 +5,7 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use higuma_model::{ClusterId, Key, Resource, Snapshot};
 use sled::Batch;
@@ -90,6 +90,10 @@ pub(super) struct Extent {
 pub(super) struct HistoryDb {
     pub(super) tree: sled::Db,
     cluster: ClusterId,
+    /// For each [trimmed](super::trim) mesh, the version up to which its changes are gone.
+    trimmed: Mutex<BTreeMap<String, u64>>,
+    /// A group that is read while it is rewritten would look corrupt.
+    rewrites: RwLock<()>,
 }
 
 impl Extent {
@@ -108,24 +112,38 @@ impl HistoryDb {
         let tree = config.open()?;
         // Owner-only, like everything else in the data directory.
         fs::set_permissions(path, Permissions::from_mode(0o700)).map_err(sled::Error::Io)?;
-        let db = Self { tree, cluster };
+        let db = Self { tree, cluster, trimmed: Mutex::default(), rewrites: RwLock::default() };
         let extent = match db.tree.get(MARK_KEY)? {
-            Some(bytes) => Some(db.decode_extent(&bytes)?),
+            Some(bytes) => Some(db.load_mark(&bytes)?),
             None if db.tree.is_empty() => None,
             None => return Err(CorruptRecord("missing progress mark").into()),
         };
         Ok((db, extent))
     }
 
-    fn decode_extent(&self, bytes: &[u8]) -> Result<Extent> {
+    pub(super) fn trimmed(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        self.trimmed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn exclude_trims(&self) -> RwLockReadGuard<'_, ()> {
+        self.rewrites.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn exclude_readers(&self) -> RwLockWriteGuard<'_, ()> {
+        self.rewrites.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn load_mark(&self, bytes: &[u8]) -> Result<Extent> {
         let mark: proto::HistoryMark = record::unframe(bytes)?;
         let cluster = codec::cluster_id(&mark.cluster).ok();
         if cluster != Some(self.cluster) || mark.format != record::FORMAT {
             return Err(HistoryDbError::Incompatible);
         }
         let last = mark.last.ok_or(CorruptRecord("progress mark without a log ID"))?.into();
-        let (compacted, bytes) = (mark.compacted, mark.bytes);
-        Ok(Extent { mark: Mark { last, version: mark.version }, compacted, bytes })
+        let compacted =
+            if mark.trimmed.is_empty() { mark.compacted } else { mark.compacted_in_all_meshes };
+        *self.trimmed() = mark.trimmed;
+        Ok(Extent { mark: Mark { last, version: mark.version }, compacted, bytes: mark.bytes })
     }
 
     /// Atomically writes changes and the progress mark.
@@ -153,6 +171,7 @@ impl HistoryDb {
     /// Clears the database and stores `state` as the base, with no earlier changes.
     pub(super) fn reset_to(&self, state: &Snapshot, mark: Mark) -> Result<Extent> {
         self.tree.clear()?;
+        self.trimmed().clear();
         let mut extent = Extent { mark, compacted: mark.version, bytes: 0 };
         let resources: Vec<&Arc<Resource>> =
             state.iter().filter(|r| has_history(r.key.kind())).collect();
@@ -174,12 +193,15 @@ impl HistoryDb {
 
     pub(super) fn commit(&self, mut batch: WriteBatch, extent: &mut Extent) -> Result<()> {
         extent.bytes = extent.bytes.saturating_add_signed(batch.size_delta);
+        let trimmed = self.trimmed().clone();
         let mark = proto::HistoryMark {
             format: record::FORMAT,
             cluster: codec::cluster_bytes(self.cluster),
             last: Some(extent.mark.last.into()),
             version: extent.mark.version,
-            compacted: extent.compacted,
+            compacted: extent.compacted.max(self.trimmed_version(None)),
+            compacted_in_all_meshes: if trimmed.is_empty() { 0 } else { extent.compacted },
+            trimmed,
             bytes: extent.bytes,
         };
         batch.batch.insert(MARK_KEY, record::frame(&mark));
@@ -206,8 +228,12 @@ impl HistoryDb {
         }
         self.rebase(&mut batch, values)?;
         extent.compacted = extent.compacted.max(until);
+        let has_more = expired.len() == SWEEP_BATCH_GROUPS;
+        if !has_more {
+            self.trimmed().retain(|_, version| *version > until);
+        }
         self.commit(batch, extent)?;
-        Ok(expired.len() == SWEEP_BATCH_GROUPS)
+        Ok(has_more)
     }
 
     /// Sets the base values that precede the oldest change.
@@ -226,7 +252,7 @@ impl HistoryDb {
         Ok(())
     }
 
-    fn delete_group(&self, batch: &mut WriteBatch, first: u64) -> Result<()> {
+    pub(super) fn delete_group(&self, batch: &mut WriteBatch, first: u64) -> Result<()> {
         self.delete(batch, &record::group_key(first))?;
         self.delete(batch, &record::index_key(first))
     }
@@ -262,12 +288,12 @@ pub(super) struct Group {
 }
 
 impl Group {
-    fn new(first: u64) -> Self {
+    pub(super) fn new(first: u64) -> Self {
         let index = proto::HistoryIndex { oldest_ms: i64::MAX, ..Default::default() };
         Self { first, index, bytes: Vec::new() }
     }
 
-    fn push(&mut self, change: &Change, entry: &[u8]) {
+    pub(super) fn push(&mut self, change: &StoredChange, entry: &[u8]) {
         self.index.last = change.version;
         self.index.oldest_ms = self.index.oldest_ms.min(change.at.0);
         self.index.keys.extend(change.edits.iter().map(|edit| record::hash(&edit.key)));
@@ -291,6 +317,7 @@ impl WriteBatch {
     ) {
         let mut open = newest;
         for change in changes {
+            let change = &StoredChange::from(change);
             let entry = record::encode_entry(change);
             if let Some(full) = open.take_if(|open| open.bytes.len() + entry.len() > GROUP_BYTES) {
                 self.put_group(&full);
@@ -302,7 +329,10 @@ impl WriteBatch {
         }
     }
 
-    fn put_group(&mut self, group: &Group) {
+    pub(super) fn put_group(&mut self, group: &Group) {
+        if group.bytes.is_empty() {
+            return;
+        }
         self.put(&record::group_key(group.first), &group.bytes);
         self.put(&record::index_key(group.first), &record::frame(&group.index));
     }

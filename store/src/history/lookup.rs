@@ -124,9 +124,10 @@ impl HistoryDb {
             let group = self.read_group(first)?;
             if let Some((_, framed)) = group.into_iter().find(|(v, _)| *v == version) {
                 let edits = StoredChange::decode(&framed)?.edits;
-                let edit = edits.into_iter().find(|edit| edit.key == *key);
-                let value = edit.and_then(|edit| edit.after);
-                return value.map(Some).ok_or(HistoryDbError::Missing(version));
+                // A trim removes only the edits of one mesh from a change.
+                if let Some(edit) = edits.into_iter().find(|edit| edit.key == *key) {
+                    return edit.after.map(Some).ok_or(HistoryDbError::Missing(version));
+                }
             }
         }
         let first = self.base_value(key)?.filter(|value| value.modified_at == version);

@@ -17,6 +17,7 @@ mod quarantine;
 mod read;
 mod record;
 mod ring;
+mod trim;
 mod watch;
 mod writer;
 
@@ -43,6 +44,7 @@ pub(crate) use writer::HistoryWriter;
 use backfill::Backfill;
 use db::{Extent, HistoryDb, HistoryDbError};
 use ring::Ring;
+use trim::Trim;
 use writer::Step;
 
 /// The threads that read from disk at a time. Hundreds of watches can be behind at once.
@@ -97,6 +99,8 @@ struct State {
     db: Option<(Arc<HistoryDb>, Extent)>,
     /// Changes fetched from a peer that precede the database's base state.
     backfill: Option<Backfill>,
+    /// The trims that the writer has yet to finish.
+    trims: Vec<Trim>,
     /// Corruption detected by a reader.
     read_error: Option<HistoryDbError>,
     /// The reason the database is unavailable.
@@ -118,6 +122,7 @@ impl History {
             ring,
             db: None,
             backfill: None,
+            trims: Vec::new(),
             read_error: None,
             failure: None,
             requested_version: 0,
@@ -167,7 +172,7 @@ impl History {
         self.shared.head.send_replace(mark.version);
     }
 
-    /// Returns the version up to which the history has been compacted.
+    /// Returns the version up to which the history of any mesh has been compacted.
     pub fn compacted(&self) -> u64 {
         self.shared.lock().compacted()
     }
@@ -189,6 +194,19 @@ impl Shared {
 
 impl State {
     fn compacted(&self) -> u64 {
+        self.compacted_in(None)
+    }
+
+    /// Returns the version above which no change of `mesh`, or else of any mesh, is missing.
+    fn compacted_in(&self, mesh: Option<&str>) -> u64 {
+        self.compacted_in_all_meshes().max(self.trimmed_version(mesh))
+    }
+
+    fn trimmed_version(&self, mesh: Option<&str>) -> u64 {
+        self.db.as_ref().map_or(0, |(db, _)| db.trimmed_version(mesh))
+    }
+
+    fn compacted_in_all_meshes(&self) -> u64 {
         let on_disk = self.db.as_ref().map_or(0, |(_, extent)| extent.compacted);
         self.ring.compacted().max(on_disk)
     }

@@ -12,6 +12,7 @@ use tokio::task::{JoinError, JoinSet};
 use super::change::{Change, Edit, has_history};
 use super::db::{HistoryDb, HistoryDbError};
 use super::ring::RingEntry;
+use super::trim::mesh_of;
 use super::{History, State};
 
 /// Limits on the bytes returned and versions scanned per page, so a query cannot stall a node.
@@ -69,7 +70,8 @@ pub struct Page {
     pub changes: Vec<Change>,
     /// Cursor for the next page, or `None` on the last page.
     pub before: Option<u64>,
-    /// The version up to which changes have been compacted.
+    /// The version up to which changes have been compacted. Without a mesh in the filter, the page can also have
+    /// earlier changes of some meshes.
     pub compacted: u64,
 }
 
@@ -98,6 +100,11 @@ impl Filter {
         }
     }
 
+    /// Returns the mesh if the filter selects only one.
+    fn single_mesh(&self) -> Option<String> {
+        self.mesh.clone().or_else(|| Some(mesh_of(&self.single_key()?).to_owned()))
+    }
+
     fn validate(&self) -> Result<(), HistoryError> {
         match self.kind {
             Some(kind) if !has_history(kind) => Err(HistoryError::UnrecordedKind(kind)),
@@ -115,25 +122,30 @@ impl History {
         size: usize,
     ) -> Result<Page, HistoryError> {
         filter.validate()?;
-        let compacted = self.compacted();
+        let mesh = filter.single_mesh();
         // Compacted changes may remain on disk until the next sweep.
-        let range = compacted..before.unwrap_or(u64::MAX);
+        let range = self.shared.lock().compacted_in_all_meshes()..before.unwrap_or(u64::MAX);
         let read = move |db: &HistoryDb| page(db, &filter, &range, size);
         let (changes, before) = self.read(read).await?;
+        let compacted = self.shared.lock().compacted_in(mesh.as_deref());
         Ok(Page { changes, before, compacted })
     }
 
     /// Returns a resource as of `version`, if it existed.
     pub async fn at(&self, key: &Key, version: u64) -> Result<Option<Arc<Resource>>, HistoryError> {
         Filter::for_key(key).validate()?;
-        self.check_version(version)?;
+        let mesh = Some(mesh_of(key));
+        self.check_version(version, mesh)?;
         let key = key.clone();
-        self.read(move |db| db.value_at(&key, version)).await
+        let value = self.read(move |db| db.value_at(&key, version)).await;
+        // The mesh may have been trimmed meanwhile.
+        self.check_version(version, mesh)?;
+        value
     }
 
     /// Returns the version of the latest change at or before `at`, or 0 if there is none.
     pub async fn version_at(&self, at: Timestamp) -> Result<u64, HistoryError> {
-        let compacted = self.compacted();
+        let compacted = self.shared.lock().compacted_in_all_meshes();
         match self.read(move |db| db.version_at(at)).await? {
             Some(version) => Ok(version),
             None if compacted > 0 => Err(HistoryError::Compacted { compacted }),
@@ -149,16 +161,23 @@ impl History {
         filter: Filter,
     ) -> Result<Vec<Edit>, HistoryError> {
         filter.validate()?;
-        self.check_version(from)?;
-        self.check_version(to)?;
-        let read = move |db: &HistoryDb| diff(db, from, to, &filter);
-        self.read(read).await?.map_err(HistoryError::DiffTooLarge)
+        let mesh = filter.single_mesh();
+        self.check_version(from, mesh.as_deref())?;
+        self.check_version(to, mesh.as_deref())?;
+        let edits = self.read(move |db| diff(db, from, to, &filter)).await;
+        // The mesh may have been trimmed meanwhile.
+        self.check_version(from.min(to), mesh.as_deref())?;
+        edits?.map_err(HistoryError::DiffTooLarge)
     }
 
-    /// Checks that `version` is neither compacted nor in the future.
-    pub(super) fn check_version(&self, version: u64) -> Result<(), HistoryError> {
+    /// Checks that `version` is neither in the future nor compacted in `mesh`, or else in any mesh.
+    pub(super) fn check_version(
+        &self,
+        version: u64,
+        mesh: Option<&str>,
+    ) -> Result<(), HistoryError> {
         let state = self.shared.lock();
-        let (compacted, current) = (state.compacted(), state.ring.version());
+        let (compacted, current) = (state.compacted_in(mesh), state.ring.version());
         if version < compacted {
             return Err(HistoryError::Compacted { compacted });
         }
@@ -194,7 +213,10 @@ impl History {
             db.clone()
         };
         // Retry once, because a concurrent sweep or group rewrite can make a read fail.
-        let read_with_retry = move || read(&db).or_else(|_| read(&db));
+        let read_with_retry = move || {
+            let _no_trims = db.exclude_trims();
+            read(&db).or_else(|_| read(&db))
+        };
         let error = match run_on_reader(self.shared.readers.clone(), read_with_retry).await {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(error)) => error,

@@ -60,11 +60,28 @@ pub(super) struct StoredEdit {
     pub(super) after: Option<Arc<Resource>>,
 }
 
-impl From<&Change> for proto::HistoryChange {
+impl From<&Change> for StoredChange {
     fn from(change: &Change) -> Self {
-        let edit = |edit: &Edit| proto::HistoryEdit {
-            key: Some((&edit.key).into()),
+        let edit = |edit: &Edit| StoredEdit {
+            key: edit.key.clone(),
             before: edit.before.as_ref().map_or(0, |before| before.modified_at),
+            after: edit.after.clone(),
+        };
+        Self {
+            version: change.version,
+            at: change.at,
+            writer: change.writer.clone(),
+            origin: change.origin.clone(),
+            edits: change.edits.iter().map(edit).collect(),
+        }
+    }
+}
+
+impl From<&StoredChange> for proto::HistoryChange {
+    fn from(change: &StoredChange) -> Self {
+        let edit = |edit: &StoredEdit| proto::HistoryEdit {
+            key: Some((&edit.key).into()),
+            before: edit.before,
             removed: edit.after.is_none(),
         };
         Self {
@@ -78,7 +95,7 @@ impl From<&Change> for proto::HistoryChange {
 }
 
 /// Returns the values that a change wrote, in edit order.
-pub(super) fn new_values(change: &Change) -> Vec<proto::Resource> {
+pub(super) fn new_values(change: &StoredChange) -> Vec<proto::Resource> {
     change.edits.iter().filter_map(|edit| edit.after.as_deref()).map(Into::into).collect()
 }
 
@@ -122,7 +139,7 @@ fn decode_resource(wire: proto::Resource) -> Result<Arc<Resource>, CorruptRecord
 }
 
 /// Encodes a change as a group entry.
-pub(super) fn encode_entry(change: &Change) -> Vec<u8> {
+pub(super) fn encode_entry(change: &StoredChange) -> Vec<u8> {
     let framed =
         frame(&proto::HistoryRecord { change: Some(change.into()), after: new_values(change) });
     // A log entry is at most 2 MiB.

@@ -1,6 +1,7 @@
 //! Tests that compare the history with the log and check etcd's watch guarantees.
 
 mod recovery;
+mod trim;
 
 use std::fs;
 use std::path::Path;
@@ -443,7 +444,7 @@ fn record_encoding_is_stable() {
     let edit = Edit { key: old.key.clone(), before: Some(old.clone()), after: Some(new.clone()) };
     let (version, at, writer) = (7, Timestamp(1_000), Owner::Global);
     let change = Change { version, at, writer, origin, edits: vec![edit] };
-    let entry = record::encode_entry(&change);
+    let entry = record::encode_entry(&StoredChange::from(&change));
     assert_eq!(
         hex::encode(&entry),
         "000000000000000700000045011b355e0c0a1d080710e8071a0022050a016118032a0d0a090a044d6573681a016d1005121f0a130a090a044d6573681a016d1202080122027b7d12001807200728013002"

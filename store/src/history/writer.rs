@@ -13,6 +13,7 @@ use super::change::{Change, apply_command};
 use super::db::{Extent, HistoryDb, HistoryDbError};
 use super::quarantine::quarantine;
 use super::ring::{Mark, RingEntry};
+use super::trim::Trim;
 use super::{BaseState, History, ReplaySource, Shared};
 use crate::host;
 use crate::machine::Machine;
@@ -57,6 +58,7 @@ pub(super) enum Step {
     /// The next change was evicted from the ring and must be replayed from the log.
     Rebuild,
     Sweep(u64),
+    Trim(Trim),
     Backfill(Backfill),
     /// Only the progress mark needs to be written.
     WriteMark,
@@ -199,6 +201,11 @@ impl Writer {
                     db.prepend(&backfill, &mut extent)?;
                     swept = swept.min(extent.compacted);
                 }
+                Step::Trim(trim) => {
+                    if !db.trim(&trim, &mut extent)? {
+                        self.shared.lock().trims.retain(|other| *other != trim);
+                    }
+                }
                 Step::Sweep(until) => {
                     if !db.sweep(until, &mut extent)? {
                         swept = until;
@@ -250,7 +257,15 @@ impl Writer {
             }
             let version = extent.mark.version;
             let stored = extent.mark.last.index;
-            if state.ring.head().is_some_and(|head| head.last.index > stored) {
+            let has_changes = state.ring.head().is_some_and(|head| head.last.index > stored);
+            // Trims use the pauses between batches, because the mesh may never stop writing.
+            if let Some(trim) = state.trims.first()
+                && !state.stopping
+                && (!has_changes || Instant::now() < next_batch_at)
+            {
+                return Step::Trim(trim.clone());
+            }
+            if has_changes {
                 state.pushed_at_pause =
                     state.pushed_at_pause.or_else(|| Some(state.ring.pushed_bytes()));
                 let delay = next_batch_at.saturating_duration_since(Instant::now());

@@ -147,12 +147,18 @@ async fn pages(
     fetch: impl AsyncFn(Request) -> Result<ApiResponse, Failure>,
 ) -> Result<Vec<Value>, Failure> {
     let mut items: Vec<Value> = Vec::new();
+    let mut after: Option<String> = None;
     for _ in 0..MAX_PAGES {
-        let page = request
+        let mut page = request
             .clone()
             .query("size", PAGE_SIZE.to_string())
             .query("offset", items.len().to_string());
+        if let Some(after) = after {
+            page = page.query("after", after);
+        }
+
         let mut response = fetch(page).await?;
+        after = next_cursor(&response.body);
         let Some(Value::Array(found)) = response.body.get_mut("items").map(Value::take) else {
             let endpoint = request.summary();
             return Err(Failure::error(format!(
@@ -166,6 +172,13 @@ async fn pages(
         }
     }
     Err(Failure::error(format!("too many resources (maximum {})", MAX_PAGES * PAGE_SIZE)))
+}
+
+/// Returns the `after` parameter of a list's next page. Unlike the offset, it stays valid while resources are deleted.
+fn next_cursor(list: &Value) -> Option<String> {
+    let next = Url::parse(list["next"].as_str()?).ok()?;
+    let (_, after) = next.query_pairs().find(|(name, _)| name == "after")?;
+    Some(after.into_owned())
 }
 
 fn show_all(lists: Vec<(Kind, Vec<Value>)>, format: DocumentFormat) -> Result<(), Failure> {

@@ -177,9 +177,10 @@ fn omitted_pod_or_service_keeps_its_stored_inbounds() {
     let tags = |document: &Document| document.spec["networking"]["inbound"][0]["tags"].clone();
 
     let mut without_pod = cluster();
-    without_pod
-        .pods
-        .set(("shop".into(), "api-5f-x".into()), Entry::Omitted { addresses: Vec::new() });
+    without_pod.pods.set(
+        ("shop".into(), "api-5f-x".into()),
+        Entry::Omitted { addresses: vec![[10, 0, 0, 7].into()] },
+    );
     let mut without_service = cluster();
     without_service
         .services
@@ -238,4 +239,18 @@ fn longest_service_account_stays_part_of_the_identity() {
     let document = cluster().proxy(&identity, &key(), &snapshot([]), true).unwrap().document;
     higuma_model::check(&document, true).unwrap();
     assert_eq!(document.labels["higuma.io/service-account"], identity.service_account);
+}
+
+#[test]
+fn pod_without_a_sandbox_loses_its_proxy() {
+    let document = cluster().proxy(&identity(), &key(), &snapshot([]), true).unwrap().document;
+    let resource = stored(&document, Owner::zone("east"));
+    let mut stopped = pod();
+    stopped["status"]["conditions"] =
+        json!([{"type": "PodReadyToStartContainers", "status": "False"}]);
+    let cluster = Cluster { pods: table(&[stopped]), ..cluster() };
+
+    assert!(cluster.has_released_address(&resource));
+    let proxy = cluster.proxy(&identity(), &key(), &snapshot([resource]), true);
+    assert!(matches!(proxy, Err(PodError::Unknown(_))));
 }

@@ -126,6 +126,9 @@ fn parameter(name: &str) -> Value {
             "The length of a page, by default 100.",
         ),
         "offset" => (number, "The number of items to skip."),
+        "after" => {
+            (text, "Start after the resource `MESH/NAME`, as `next` does. It overrides `offset`.")
+        }
         "before" => (number, "List only earlier versions."),
         "name" => (text, "Select by name. A list of resources matches substrings."),
         "mesh" => (text, "Select by mesh."),

@@ -21,6 +21,8 @@ use crate::{
 const TEXT: Content = Content::Other("text/plain");
 const READ: &[&str] = &["consistency", "min-version"];
 const PAGE: &[&str] = &["consistency", "min-version", "size", "offset", "name"];
+const OVERVIEW_PAGE: &[&str] =
+    &["consistency", "min-version", "size", "offset", "after", "name", "tag", "service", "gateway"];
 const PROXY_PAGE: &[&str] =
     &["consistency", "min-version", "size", "offset", "name", "tag", "service", "gateway"];
 const ZONES: Rule = ReadKinds(&[Kind::Zone]);
@@ -266,7 +268,7 @@ fn inspection() -> Vec<Route> {
 fn proxies() -> Vec<Route> {
     let is_dataplane = |kind| kind == Kind::Dataplane;
     let overviews = |path, kinds| {
-        get(path, Read, "List with status").kinds(kinds).query(PROXY_PAGE).to(overview::list)
+        get(path, Read, "List with status").kinds(kinds).query(OVERVIEW_PAGE).to(overview::list)
     };
     let overview =
         |path, kinds| get(path, Read, "Get with status").kinds(kinds).query(READ).to(overview::get);
@@ -310,7 +312,7 @@ fn resources() -> Vec<Route> {
     let list = |path, kinds| {
         get(path, Read, "List")
             .kinds(kinds)
-            .query(PAGE)
+            .query(&["consistency", "min-version", "size", "offset", "after", "name"])
             .returns(Content::ResourceList)
             .to(path::list)
     };

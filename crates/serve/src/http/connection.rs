@@ -24,7 +24,7 @@ use tower::ServiceExt as _;
 
 use super::body::{StallDetector, TrackedBody};
 use super::executor::{Executor, InlineStreams};
-use super::queue::AddressQueues;
+use super::queue::{AddressQueues, FairReader};
 use super::{HEADER_TIMEOUT, Limits, Peer, address_key};
 use crate::coarse::CoarseTimer;
 use crate::slots::Slot;
@@ -62,9 +62,13 @@ impl Connection {
             socket.set_tcp_user_timeout(Some(timeout)).context("user timeout")?;
         }
 
+        let address = address_key(self.addr);
         if let Some(queues) = &self.queues {
-            queues.wait_for_turn(&address_key(self.addr), &self.slot).await;
+            queues.wait_for_turn(&address, &self.slot).await;
         }
+        let (reader, writer) = stream.into_split();
+        let reader = FairReader::new(reader, self.queues.clone(), address, self.slot.clone());
+        let stream = tokio::io::join(reader, writer);
 
         match &self.tls {
             None => {

@@ -2,8 +2,13 @@
 //!
 //! The runtime is fair to tasks, and a client decides how many of those it has.
 
+use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
+use futures::future::BoxFuture;
+use tokio::io::{AsyncRead, ReadBuf};
 use tokio::task::JoinSet;
 
 use crate::slots::Slot;
@@ -15,6 +20,8 @@ const STARTS_PER_MINUTE: u64 = 600;
 const FREE_REQUESTS: usize = 8;
 /// The waiting requests of all other connections. Each has up to 16 KiB of HTTP/2 headers.
 const MAX_WAITING: usize = 4096;
+/// Reading this much counts as another start. HTTP/2 frames take time even if they belong to no request.
+const BYTES_PER_TURN: usize = 16 << 10;
 
 /// The connections and requests that wait at one listener.
 pub(super) struct AddressQueues {
@@ -57,15 +64,91 @@ impl AddressQueues {
     }
 }
 
+/// The incoming half of a connection, which takes turns with the others from its address.
+pub(super) struct FairReader<R> {
+    reader: R,
+    /// `None` if the listener takes no turns.
+    queues: Option<Arc<AddressQueues>>,
+    address: Arc<str>,
+    connection: Arc<Slot>,
+    /// What is left of the current turn.
+    remaining_bytes: usize,
+    next_turn: Option<BoxFuture<'static, ()>>,
+}
+
+impl<R> FairReader<R> {
+    pub(super) fn new(
+        reader: R,
+        queues: Option<Arc<AddressQueues>>,
+        address: Arc<str>,
+        connection: Arc<Slot>,
+    ) -> Self {
+        Self {
+            reader,
+            queues,
+            address,
+            connection,
+            remaining_bytes: BYTES_PER_TURN,
+            next_turn: None,
+        }
+    }
+
+    fn charge(&mut self, bytes: usize) {
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(bytes);
+        if self.remaining_bytes == 0
+            && let Some(queues) = self.queues.clone()
+        {
+            let address = self.address.clone();
+            let connection = self.connection.clone();
+            self.remaining_bytes = BYTES_PER_TURN;
+            self.next_turn =
+                Some(Box::pin(async move { queues.wait_for_turn(&address, &connection).await }));
+        }
+    }
+}
+
+impl<R: AsyncRead + Unpin> AsyncRead for FairReader<R> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if let Some(turn) = &mut self.next_turn {
+            ready!(turn.as_mut().poll(context));
+            self.next_turn = None;
+        }
+
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.reader).poll_read(context, buffer))?;
+        self.charge(buffer.filled().len() - before);
+        Poll::Ready(Ok(()))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
     use std::time::Duration;
 
     use futures::FutureExt as _;
+    use tokio::io::AsyncReadExt as _;
 
     use super::*;
     use crate::slots::Slots;
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_address_reads_in_turns() {
+        let queues = AddressQueues::new();
+        queues.starts.charge("busy", 2 * STARTS_PER_MINUTE, STARTS_PER_MINUTE);
+        let connection = Slots::new(1).acquire(Ipv4Addr::LOCALHOST.into()).unwrap();
+        let mut reader =
+            FairReader::new(tokio::io::repeat(0), Some(queues), "busy".into(), connection);
+
+        let mut buffer = vec![0; BYTES_PER_TURN];
+        assert!(reader.read_exact(&mut buffer).now_or_never().is_some());
+        assert!(reader.read_u8().now_or_never().is_none());
+        reader.read_exact(&mut buffer).await.unwrap();
+    }
 
     #[tokio::test(start_paused = true)]
     async fn flood_loses_its_connection_and_blocks_no_other() {
