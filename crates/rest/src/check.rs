@@ -587,8 +587,31 @@ fn safe_mode_finding() -> Finding {
 }
 
 fn policies(state: &Snapshot) -> Vec<Finding> {
+    /// The specs of 30,000 Dataplanes of about 500 bytes. The largest meshes are checked last.
+    const MAX_PROXY_BYTES: usize = 16 << 20;
+
+    let proxy_bytes = |mesh: &str| -> usize {
+        let specs = state.in_mesh(Kind::Dataplane, mesh).filter_map(|proxy| proxy.spec.json());
+        specs.map(str::len).sum()
+    };
+    let mut meshes = Vec::from_iter(state.of_kind(Kind::Mesh).map(|mesh| mesh.key.name()));
+    meshes.sort_by_cached_key(|mesh| proxy_bytes(mesh));
+
     let mut findings = Vec::new();
-    for mesh in state.of_kind(Kind::Mesh).map(|mesh| mesh.key.name()) {
+    let mut total_bytes = 0;
+    for mesh in meshes {
+        total_bytes += proxy_bytes(mesh);
+        if total_bytes > MAX_PROXY_BYTES {
+            let message =
+                format!("the Dataplanes of mesh {mesh} are too large to check its policies");
+            findings.push(finding(
+                Status::Warning,
+                message,
+                "`higuma inspect quotas` shows the largest owners",
+            ));
+            continue;
+        }
+
         let (lines, is_complete) = unmatched_references(state, mesh);
         findings.extend(
             lines
@@ -610,6 +633,19 @@ fn policies(state: &Snapshot) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn huge_mesh_is_skipped_alone() {
+        use higuma_model::{Owner, Resource, Spec, testing};
+
+        let mesh = |name| testing::mesh(name).resource(Owner::Global, 1);
+        let proxy = testing::dataplane("web").resource(Owner::zone("east"), 1);
+        let huge = Resource { spec: Spec::Json(" ".repeat(17 << 20).into()), ..proxy };
+
+        let findings = policies(&testing::snapshot([mesh("default"), mesh("other"), huge]));
+        assert_eq!(findings.len(), 1);
+        assert!(findings[0].message.contains("mesh default are too large"));
+    }
 
     #[test]
     fn zone_without_health_report_is_unknown() {

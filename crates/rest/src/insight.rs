@@ -1,14 +1,14 @@
 //! Summaries of meshes and services, and the graph of their traffic.
 
+mod networking;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::join_all;
 use higuma_api::insight::{Graph, MeshInsight, Node, ProxyCounts, ServiceInsight, Total};
 use higuma_api::query::{Query, QueryError, ZoneTraffic};
-use higuma_model::spec::{
-    Dataplane, DataplaneInsight, Inbound, PROTOCOL_TAG, SERVICE_TAG, Tags, ZoneIngress,
-};
+use higuma_model::spec::{DataplaneInsight, Inbound, PROTOCOL_TAG, SERVICE_TAG, ZoneIngress};
 use higuma_model::{Key, Kind, Resource, Snapshot, rfc3339};
 use http::StatusCode;
 use serde_json::Value;
@@ -20,6 +20,7 @@ use crate::overview::holder;
 use crate::read;
 use crate::response::ApiResponse;
 use crate::routes::Call;
+use networking::{Networking, ServiceTags};
 
 /// The proxies and services of a mesh.
 #[derive(Default)]
@@ -54,9 +55,8 @@ impl Census {
     fn new(state: &Snapshot, own_zone: Option<&str>, mesh: &str) -> Self {
         let (mut census, mut online_zones) = (Self::default(), BTreeMap::new());
         for proxy in state.in_mesh(Kind::Dataplane, mesh) {
-            let (Ok(Dataplane { networking, .. }), zone) = (proxy.decode(), zone_of(proxy)) else {
-                continue;
-            };
+            let Some(networking) = Networking::of(proxy) else { continue };
+            let zone = zone_of(proxy);
             let is_zone_online = *online_zones
                 .entry(zone)
                 .or_insert_with(|| own_zone.is_some() || holder(state, zone).is_some());
@@ -68,8 +68,8 @@ impl Census {
             let health = |service: Option<&str>| {
                 let inbounds =
                     networking.inbound.iter().filter(|it| it.port != Inbound::UNUSED_PORT);
-                let inbounds =
-                    inbounds.filter(|it| service.is_none_or(|service| it.service() == service));
+                let inbounds = inbounds
+                    .filter(|it| service.is_none() || it.tags.service.as_deref() == service);
                 (inbounds.clone().filter(|it| it.is_ready()).count(), inbounds.count())
             };
             count(&mut census.proxies, is_connected, health(None));
@@ -78,7 +78,7 @@ impl Census {
             for (tags, kind) in inbounds
                 .chain(networking.gateway.iter().map(|it| (&it.tags, Some("gateway_delegated"))))
             {
-                let name = tags.get(SERVICE_TAG).map(String::as_str);
+                let name = tags.service.as_deref();
                 if let Some(counts) = census.add(tags, zone, kind).filter(|_| seen.insert(name)) {
                     count(counts, is_connected, health(name));
                 }
@@ -95,7 +95,9 @@ impl Census {
             let available =
                 ingress.decode::<ZoneIngress>().map(|it| it.available_services).unwrap_or_default();
             for service in available.iter().filter(|service| service.mesh == mesh) {
-                census.add(&service.tags, zone_of(ingress), None);
+                let tag = |name| service.tags.get(name).cloned();
+                let tags = ServiceTags { service: tag(SERVICE_TAG), protocol: tag(PROTOCOL_TAG) };
+                census.add(&tags, zone_of(ingress), None);
             }
         }
         for external in [Kind::ExternalService, Kind::MeshExternalService]
@@ -111,24 +113,23 @@ impl Census {
                 spec["tags"][SERVICE_TAG].as_str().unwrap_or_else(|| external.name_at_owner());
             let protocol =
                 spec["tags"][PROTOCOL_TAG].as_str().or_else(|| spec["match"]["protocol"].as_str());
-            let tags = [(SERVICE_TAG, name), (PROTOCOL_TAG, protocol.unwrap_or("tcp"))];
-            census.add(
-                &tags.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
-                "",
-                Some("external"),
-            );
+            let tags = ServiceTags {
+                service: Some(name.to_owned()),
+                protocol: protocol.map(str::to_owned),
+            };
+            census.add(&tags, "", Some("external"));
         }
         census
     }
 
     fn add(
         &mut self,
-        tags: &Tags,
+        tags: &ServiceTags,
         zone: &str,
         kind: Option<&'static str>,
     ) -> Option<&mut ProxyCounts> {
-        let service = self.services.entry(tags.get(SERVICE_TAG)?.clone()).or_default();
-        service.protocols.insert(tags.get(PROTOCOL_TAG).map_or("tcp", String::as_str).to_owned());
+        let service = self.services.entry(tags.service.clone()?).or_default();
+        service.protocols.insert(tags.protocol.as_deref().unwrap_or("tcp").to_owned());
         service.kind = service.kind.or(kind);
         Some(service.zones.entry(zone.to_owned()).or_default())
     }
