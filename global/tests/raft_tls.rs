@@ -86,10 +86,15 @@ impl TestCluster {
     ) -> Self {
         higuma_serve::install_crypto_provider();
         let mut members = BTreeMap::new();
+        // The kernel could assign a released port again, to the next node.
+        let mut reserved = Vec::new();
         for id in 1..=3 {
             let listener = TcpListener::bind((listen_ip(), 0)).await.unwrap();
             members.insert(id, listener.local_addr().unwrap().to_string());
+            reserved.push(listener);
         }
+        drop(reserved);
+
         let mut nodes = Self {
             dir: tempfile::tempdir().unwrap(),
             members,
