@@ -177,7 +177,8 @@ impl History {
         mesh: Option<&str>,
     ) -> Result<(), HistoryError> {
         let state = self.shared.lock();
-        let (compacted, current) = (state.compacted_in(mesh), state.ring.version());
+        let compacted = state.compacted_in(mesh);
+        let current = state.ring.version();
         if version < compacted {
             return Err(HistoryError::Compacted { compacted });
         }
