@@ -140,7 +140,7 @@ fn is_skipped(change: &Change) -> bool {
 }
 
 fn change_event(change: &Change) -> String {
-    /// About a millisecond of work.
+    /// A larger change is rendered off the runtime's workers.
     const MAX_INLINE_BYTES: usize = 16 << 10;
 
     let resources = change.edits.iter().flat_map(|edit| edit.before.iter().chain(&edit.after));

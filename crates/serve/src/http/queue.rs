@@ -1,4 +1,4 @@
-//! Fair scheduling of clients that are not authenticated yet.
+//! Fair scheduling by source address, which needs no authentication.
 //!
 //! The runtime is fair to tasks, and a client decides how many of those it has.
 
