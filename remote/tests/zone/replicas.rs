@@ -83,6 +83,11 @@ async fn any_replica_serves_proxy_and_one_owns_it() {
     let has_listener = |all: &higuma_testkit::Resources| all.contains_key("listener");
     wait_for(&mut moved.resources, "its listeners", TIMEOUT, has_listener).await.unwrap();
     drop(envoys.remove(0));
+    let url = format!("http://{}/metrics", zones[0].diagnostics);
+    let metrics = async || zones[0].send(reqwest::Client::new().get(&url)).await.1;
+    let has_no_proxies = |text: &String| text.lines().any(|line| line == "higuma_xds_proxies 0");
+    poll_until("the end of the first stream", TIMEOUT, metrics, has_no_proxies).await.unwrap();
+
     let leave = json!({"mesh": "default", "name": "a", "instance": "a"});
     assert_eq!(zones[0].post("/leave", &leave).await.0, 404, "the proxy has moved");
     assert_eq!(
