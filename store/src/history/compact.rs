@@ -84,14 +84,12 @@ impl Compactor {
 }
 
 async fn compact(store: &Store) {
-    if let Err(error) = store.history().trim(RETENTION).await {
-        tracing::debug!(%error, "failed to trim history");
-    }
+    let limits = store.history().trim(RETENTION).await;
     if store.leader() != Some(store.node()) {
         return;
     }
     let now = crate::host::wall_time();
-    let Some(version) = store.history().compaction_target(RETENTION, now).await else { return };
+    let Some(version) = store.history().compaction_target(limits, now).await else { return };
     match store.compact(version).await {
         Ok(()) => tracing::info!(version, "history compacted"),
         Err(error) => tracing::warn!(version, error, "failed to compact history"),

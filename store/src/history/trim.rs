@@ -9,16 +9,18 @@ use std::time::Duration;
 
 use higuma_model::Key;
 
+use super::History;
 use super::compact::RetentionLimits;
 use super::db::{Extent, Group, HistoryDb, Result, WriteBatch};
 use super::record::{StoredChange, encode_entry};
-use super::{History, HistoryError};
 
 /// Each mesh keeps one part in this many of the size limit.
 const MESH_SHARES: u64 = 8;
 /// Maximum number of groups rewritten per batch.
 const BATCH_GROUPS: usize = 16;
-/// After this long, compaction must make room instead.
+/// The multiple of the size limit above which compaction no longer leaves the large meshes to trimming.
+const HEADROOM: u64 = 2;
+/// After this long, the size is checked again.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request to remove the changes of a mesh up to a version.
@@ -29,20 +31,23 @@ pub(super) struct Trim {
 }
 
 impl History {
-    /// Trims the largest meshes if the history exceeds its size limit, and waits for the writer to finish.
-    pub(super) async fn trim(
-        &self,
-        limits: RetentionLimits,
-    ) -> std::result::Result<(), HistoryError> {
+    /// Trims the largest meshes if the history exceeds its size limit, and returns the limits for the next compaction.
+    ///
+    /// These are higher while there is something to trim, because its mesh may delay the trim or write during it.
+    pub(super) async fn trim(&self, limits: RetentionLimits) -> RetentionLimits {
+        let relaxed = RetentionLimits { bytes: limits.bytes.saturating_mul(HEADROOM), ..limits };
         let bytes = self.shared.lock().db.as_ref().map_or(0, |(_, extent)| extent.bytes);
         let excess = limits.excess(bytes);
         if excess == 0 {
-            return Ok(());
+            return relaxed;
         }
 
-        let trims = self.read(move |db| db.plan_trims(excess, limits.bytes / MESH_SHARES)).await?;
-        self.apply_trims(trims).await;
-        Ok(())
+        match self.read(move |db| db.plan_trims(excess, limits.bytes / MESH_SHARES)).await {
+            Ok(trims) if trims.is_empty() => return limits,
+            Ok(trims) => self.apply_trims(trims).await,
+            Err(error) => tracing::debug!(%error, "failed to trim history"),
+        }
+        relaxed
     }
 
     pub(super) async fn apply_trims(&self, trims: Vec<Trim>) {

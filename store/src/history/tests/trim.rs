@@ -34,7 +34,7 @@ async fn busy_mesh_loses_only_its_own_changes() {
 
     let limits = RetentionLimits { age: std::time::Duration::MAX, bytes: 2 << 20 };
     assert!(fixture.history.compaction_target(limits, Timestamp(0)).await.is_some());
-    fixture.history.trim(limits).await.unwrap();
+    fixture.history.trim(limits).await;
     assert_eq!(fixture.history.compaction_target(limits, Timestamp(0)).await, None);
 
     let compacted = fixture.history.compacted();
@@ -45,6 +45,24 @@ async fn busy_mesh_loses_only_its_own_changes() {
         fixture.history.diff(1, 40, Filter::default()).await,
         Err(HistoryError::Compacted { compacted })
     );
+}
+
+#[tokio::test]
+async fn writes_that_outrun_a_trim_compact_no_other_mesh() {
+    let mut fixture = Fixture::new(64);
+    let limits = RetentionLimits { age: std::time::Duration::MAX, bytes: 2 << 20 };
+    let mut for_compaction = limits;
+    for value in 0..52 {
+        fixture.apply(&Step::Batch(0, 0, value));
+        if value == 40 {
+            assert_complete_above(&fixture, 1, 0).await;
+            for_compaction = fixture.history.trim(limits).await;
+        }
+    }
+
+    assert_complete_above(&fixture, 1, 0).await;
+    assert!(fixture.history.compaction_target(limits, Timestamp(0)).await.is_some());
+    assert_eq!(fixture.history.compaction_target(for_compaction, Timestamp(0)).await, None);
 }
 
 proptest! {
