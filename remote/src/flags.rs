@@ -71,6 +71,19 @@ pub struct RunArgs {
         hide_short_help = true
     )]
     pub dns_port: u16,
+    /// Meshes whose host names in other domains the DNS server answers for.
+    ///
+    /// These are the names of external services and generated host names, for workloads with
+    /// --bind-outbounds. The writers of these meshes can redirect any name for every client of the
+    /// server. Transparent proxies resolve the names of their own mesh without this flag.
+    #[arg(
+        long,
+        env = "HIGUMA_DNS_TRUSTED_MESHES",
+        value_name = "MESH,…",
+        value_delimiter = ',',
+        hide_short_help = true
+    )]
+    pub dns_trusted_meshes: Vec<String>,
     /// Port of the plaintext REST API, on loopback only.
     #[arg(
         long,

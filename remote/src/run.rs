@@ -116,7 +116,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     } else {
         hosts::wait_for_initial_lookups(&zone.views).await;
         tasks.spawn("registrar", registrar::run(zone.clone()));
-        dns::serve(&zone, dns, &metrics, &mut tasks)?;
+        dns::serve(&zone, dns, args.dns_trusted_meshes.clone(), &metrics, &mut tasks)?;
         tasks.spawn("ADS", proxy_server(&zone, proxies, &transport).run(tasks.token()));
     }
     let (sync_state_tx, sync_state) = watch::channel(None);

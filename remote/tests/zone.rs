@@ -204,6 +204,7 @@ impl Zone {
             bind: self.address.ip(),
             proxy_port: self.address.port(),
             dns_port: self.dns.port(),
+            dns_trusted_meshes: Vec::new(),
             rest_port: self.rest.port(),
             diagnostics_port: self.diagnostics.port(),
             diagnostics_bind: None,

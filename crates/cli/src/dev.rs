@@ -113,7 +113,7 @@ fn zone_args(args: &DevArgs, dir: &StateDir) -> Result<higuma_remote::RunArgs> {
     let flags = format!(
         "dev --zone {NAME} --allow-loopback-addresses --localhost-is-admin --bind {bind} \
          --proxy-port {proxy_port} --rest-port {rest_port} --dns-port {dns_port} \
-         --diagnostics-port 0 --https-port 0"
+         --dns-trusted-meshes default --diagnostics-port 0 --https-port 0"
     );
     let files = [
         ("--data-dir", "data"),

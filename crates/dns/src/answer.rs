@@ -68,10 +68,10 @@ pub fn answer(names: &NameTable, query: &Query<'_>) -> Answer {
 mod tests {
     use std::sync::Arc;
 
-    use higuma_model::spec::SERVICE_TAG;
+    use higuma_model::spec::{SERVICE_TAG, Vip};
     use higuma_model::testing::{self, dataplane, snapshot, zone_ingress};
     use higuma_model::vip::{self, Claims};
-    use higuma_model::{Owner, Snapshot};
+    use higuma_model::{Kind, Owner, Snapshot};
 
     use super::*;
 
@@ -103,7 +103,7 @@ mod tests {
     fn resolves_names() {
         struct Case(&'static str, QueryType, &'static str);
         let state = state(&["web", "Shop", "demo_default_svc_80", "a_b.c", "a.b_c", "billing"]);
-        let names = NameTable::from_snapshot(&state);
+        let names = NameTable::from_snapshot(&state, &[]);
         for Case(name, query_type, expected) in [
             Case("web.mesh", QueryType::A, "address of web.mesh"),
             Case("web.mesh.", QueryType::A, "address of web.mesh"),
@@ -133,8 +133,10 @@ mod tests {
         ] {
             let actual = match answer(&names, &Query { name, query_type }) {
                 Answer::Address(address) => {
-                    let owner = vip::addresses(&state).find(|(_, vip)| *vip == address);
-                    format!("address of {}", owner.map_or("unknown", |(name, _)| name))
+                    let owner = state
+                        .of_kind(Kind::Vip)
+                        .find(|record| record.decode::<Vip>().unwrap().address == address);
+                    format!("address of {}", owner.map_or("unknown", |record| record.key.name()))
                 }
                 Answer::Empty => "empty".to_owned(),
                 Answer::NoSuchName => "no such name".to_owned(),
@@ -159,6 +161,6 @@ mod tests {
     fn service_without_vip_has_no_name() {
         let web = dataplane("web-1").tag(SERVICE_TAG, "web").inbound(80);
         let state = snapshot([web.resource(Owner::zone("east"), 1)]);
-        assert!(NameTable::from_snapshot(&state).is_empty());
+        assert!(NameTable::from_snapshot(&state, &[]).is_empty());
     }
 }

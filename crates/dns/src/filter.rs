@@ -39,7 +39,7 @@ const MAX_ANSWER_AGE: Duration = Duration::from_secs(60);
 const MAX_WAIT: Duration = Duration::from_secs(5);
 /// Envoy uses one, and only while it has queries.
 const MAX_CONNECTIONS: usize = 128;
-/// The unanswered queries of a connection: as many as there are message IDs.
+/// The unanswered queries of all connections: as many as there are message IDs.
 const MAX_QUERIES: usize = 1 << 16;
 const MAX_QUERY_BYTES: usize = 1232;
 /// Envoy refreshes names at its own interval.
@@ -62,6 +62,12 @@ struct Pool {
 struct Slot {
     _pool: Arc<Pool>,
     _permits: [OwnedSemaphorePermit; 2],
+}
+
+/// A response that has not been sent yet.
+struct Response {
+    message: Message,
+    _permit: OwnedSemaphorePermit,
 }
 
 type Answer = Result<Vec<IpAddr>, ResponseCode>;
@@ -111,6 +117,7 @@ type FilterCallback = dyn Fn(&str, IpAddr) + Send + Sync;
 pub struct FilteringResolver {
     pools: Mutex<HashMap<String, Weak<Pool>>>,
     lookups: Mutex<Lookups>,
+    unanswered: Arc<Semaphore>,
     on_filtered: Box<FilterCallback>,
 }
 
@@ -120,6 +127,7 @@ impl FilteringResolver {
         Arc::new(Self {
             pools: Mutex::default(),
             lookups: Mutex::default(),
+            unanswered: Arc::new(Semaphore::new(MAX_QUERIES)),
             on_filtered: Box::new(on_filtered),
         })
     }
@@ -149,20 +157,23 @@ impl FilteringResolver {
             .max_frame_length(MAX_QUERY_BYTES)
             .new_read(stream);
 
-        let mut queries = JoinSet::<Message>::new();
+        let mut queries = JoinSet::<Response>::new();
         loop {
             tokio::select! {
                 biased;
                 Some(response) = queries.join_next() => {
-                    let response = response?.to_vec().map_err(io::Error::other)?;
+                    let response = response?.message.to_vec().map_err(io::Error::other)?;
                     tcp::send(messages.get_mut(), &response).await?;
                 }
-                message = messages.next(), if queries.len() < MAX_QUERIES => {
+                message = messages.next() => {
                     let Some(message) = message else { return Ok(()) };
                     // The other queries on this connection may belong to other meshes.
                     let Ok(query) = Message::from_vec(&message?) else { continue };
+                    let Ok(permit) = self.unanswered.clone().try_acquire_owned() else { continue };
                     let resolver = self.clone();
-                    queries.spawn(async move { resolver.respond(query).await });
+                    queries.spawn(async move {
+                        Response { message: resolver.respond(query).await, _permit: permit }
+                    });
                 }
             }
         }

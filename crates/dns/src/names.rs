@@ -3,7 +3,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 
-use higuma_model::{Snapshot, vip};
+use higuma_model::spec::Vip;
+use higuma_model::{Kind, Snapshot, vip};
 
 /// The host names of a zone's services, in lower case and without the trailing dot.
 ///
@@ -11,23 +12,34 @@ use higuma_model::{Snapshot, vip};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NameTable {
     addresses: HashMap<String, Ipv4Addr>,
-    /// Empty non-terminals, such as `b.mesh` for `a.b.mesh`. `NXDOMAIN` for these would also deny
-    /// the names below them (RFC 8020).
-    parents: BTreeSet<String>,
+    /// The same names spelled backwards, so that those below a domain are adjacent.
+    reversed: BTreeSet<String>,
     /// Set while the zone has no state.
     is_unloaded: bool,
 }
 
 impl NameTable {
     /// Builds the table from the snapshot's VIPs.
-    pub fn from_snapshot(snapshot: &Snapshot) -> Self {
-        Self::from_addresses(vip::addresses(snapshot))
+    ///
+    /// A zone cannot tell which mesh a query comes from, so only `trusted_meshes` can define names in other domains.
+    pub fn from_snapshot(snapshot: &Snapshot, trusted_meshes: &[String]) -> Self {
+        let names = snapshot.of_kind(Kind::Vip).filter_map(|resource| {
+            let name = resource.key.name();
+            let record = resource.decode::<Vip>().ok()?;
+            let is_trusted = trusted_meshes.iter().any(|mesh| record.services.contains_key(mesh));
+            (is_trusted || vip::is_mesh_name(name)).then_some((name, record.address))
+        });
+        Self::from_addresses(names)
     }
 
     /// Builds the table from lowercase names without the trailing dot.
     pub fn from_addresses<'a>(names: impl Iterator<Item = (&'a str, Ipv4Addr)>) -> Self {
-        let addresses = names.map(|(name, address)| (name.to_owned(), address)).collect();
-        Self { parents: parents(&addresses), addresses, is_unloaded: false }
+        let mut table = Self::default();
+        for (name, address) in names {
+            table.addresses.insert(name.to_owned(), address);
+            table.reversed.insert(reverse(name));
+        }
+        table
     }
 
     /// Returns the table for a zone without state. It avoids `NXDOMAIN`, which clients would cache.
@@ -46,7 +58,14 @@ impl NameTable {
 
     /// Returns whether `name` has an address, has names below it, or is the zone apex.
     pub(crate) fn exists(&self, name: &str) -> bool {
-        name == vip::DOMAIN || self.addresses.contains_key(name) || self.parents.contains(name)
+        name == vip::DOMAIN || self.addresses.contains_key(name) || self.has_names_below(name)
+    }
+
+    /// `NXDOMAIN` for `b.mesh` would also deny `a.b.mesh` (RFC 8020).
+    fn has_names_below(&self, name: &str) -> bool {
+        let prefix = reverse(name) + ".";
+        let first = self.reversed.range::<String, _>(&prefix..).next();
+        first.is_some_and(|reversed| reversed.starts_with(&prefix))
     }
 
     /// Returns the number of names with an address.
@@ -60,15 +79,6 @@ impl NameTable {
     }
 }
 
-fn parents(addresses: &HashMap<String, Ipv4Addr>) -> BTreeSet<String> {
-    let parent_of = |name: &str| name.split_once('.').map(|(_, parent)| parent.to_owned());
-    let mut parents = BTreeSet::new();
-    for name in addresses.keys() {
-        let mut next = parent_of(name);
-        while let Some(parent) = next.filter(|parent| parents.insert(parent.clone())) {
-            next = parent_of(&parent);
-        }
-    }
-    parents.retain(|name| !addresses.contains_key(name));
-    parents
+fn reverse(name: &str) -> String {
+    name.chars().rev().collect()
 }

@@ -65,7 +65,8 @@ impl Fixture {
     async fn new(forwarder: Option<Forwarder>) -> Self {
         let (server, client) = (sockets().await, socket().await);
         client.connect(server.udp.local_addr().unwrap()).await.unwrap();
-        let (tables, names) = watch::channel(Arc::new(NameTable::from_snapshot(&zone(&["web"]))));
+        let (tables, names) =
+            watch::channel(Arc::new(NameTable::from_snapshot(&zone(&["web"]), &[])));
         let (counts, stop, mut registry) =
             (QueryCounts::default(), CancellationToken::new(), Registry::default());
         counts.register(&mut registry);
@@ -254,7 +255,7 @@ async fn uses_latest_table_and_stops_on_cancel() {
     let mut fixture = Fixture::new(None).await;
     let request = query(1, "late.mesh.", RecordType::A);
     assert_eq!(fixture.query_udp(&request).await.metadata.response_code, ResponseCode::NXDomain);
-    fixture.tables.send_replace(Arc::new(NameTable::from_snapshot(&zone(&["web", "late"]))));
+    fixture.tables.send_replace(Arc::new(NameTable::from_snapshot(&zone(&["web", "late"]), &[])));
     assert_eq!(addresses(&fixture.query_udp(&request).await), [WEB]);
     fixture.stop.cancel();
     let result = timeout(TIMEOUT, fixture.tasks.join_next()).await.unwrap();

@@ -79,7 +79,7 @@ pub struct PodProxy {
 /// The reason a pod has no proxy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PodError {
-    /// The pod was deleted, has lost its sandbox, or is so new that its event has not arrived.
+    /// The pod was deleted, has no network namespace of its own, or is so new that its event has not arrived.
     #[error("the zone does not know pod {0} with this UID and the label {PROXY_LABEL}")]
     Unknown(String),
     /// A later attempt may succeed.
@@ -146,6 +146,7 @@ impl Cluster {
 
         let pod = self.pods.get(&identity.namespace, &identity.name);
         let pod = pod.filter(|pod| pod.uid == identity.uid && keys(key.name(), pod).contains(key));
+        let pod = pod.filter(|pod| !pod.uses_host_network || key.kind() != Kind::Dataplane);
         let pod = pod.ok_or_else(|| PodError::Unknown(key.name().to_owned()))?;
         let address = address.ok_or_else(|| PodError::Pending("the pod has no IP yet".into()))?;
         let mut builder = Builder {

@@ -99,6 +99,8 @@ pub(crate) struct Pod {
     /// The primary address comes first. Empty while the pod has no sandbox.
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) host_address: Option<IpAddr>,
+    /// Such a pod shares its address with the node, so it cannot have a Dataplane.
+    pub(crate) uses_host_network: bool,
     /// The name of its Deployment, CronJob or other controller, or else its own.
     pub(crate) workload: String,
     /// The containers' named TCP ports.
@@ -155,6 +157,7 @@ impl Retained for Pod {
             annotations: own_annotations(metadata.annotations),
             addresses: addresses.filter_map(|ip| ip.parse().ok()).collect(),
             host_address: text(&status["hostIP"]).parse().ok(),
+            uses_host_network: spec["hostNetwork"] == true,
             workload: workload.or(metadata.name)?,
             ports: ports.take(MAX_NAMED_PORTS).collect(),
             is_ready,

@@ -1,6 +1,6 @@
 //! The conditions `Accepted` and `Converged` of custom resources.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -10,7 +10,8 @@ use imbl::OrdMap;
 use kube::Client;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
 
 use crate::api::{Type, items};
 use crate::desired::Source;
@@ -22,6 +23,9 @@ const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(25), Duratio
 /// The interval otherwise. Another change can make a proxy skip a resource that has converged.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_CONCURRENT_REQUESTS: usize = 16;
+/// How long a namespace waits after a batch with a failed request.
+const FAILURE_DELAY: Duration = Duration::from_secs(1);
 /// Kubernetes allows 32 KiB.
 const MAX_MESSAGE_CHARS: usize = 4096;
 
@@ -128,43 +132,115 @@ pub(crate) async fn report(
     mut outcomes: watch::Receiver<Outcomes>,
 ) -> Infallible {
     let new_backoff = || Backoff::new(POLL_INTERVALS.0, POLL_INTERVALS.1);
+    let mut backoff = new_backoff();
     // The objects that were patched, as long as the watch still reports their previous version.
-    let (mut patched, mut backoff) = (BTreeMap::<Source, Arc<Manifest>>::new(), new_backoff());
+    let mut patched = BTreeMap::<Source, Arc<Manifest>>::new();
     let mut confirmed = ConfirmedVersions::default();
+    let mut writer = StatusWriter::new(client.clone());
     loop {
         let all = outcomes.borrow_and_update().clone();
         patched
             .retain(|source, old| all.get(source).is_some_and(|it| Arc::ptr_eq(&it.manifest, old)));
         let applied = if all.is_empty() { Applied::default() } else { target.applied().await };
-        let open = confirmed.open(&all, &applied);
+
         let mut is_waiting = false;
-        for (source, outcome) in open {
+        let mut updates = BTreeMap::<Arc<str>, Vec<Update>>::new();
+        for (source, outcome) in confirmed.open(&all, &applied) {
+            let (_, (namespace, _), _) = source;
+            is_waiting |= outcome.result.is_ok();
+            if writer.busy_namespaces.contains(namespace) || patched.contains_key(source) {
+                continue;
+            }
+
             let conditions = outcome.conditions(&applied, &now());
             confirmed.record(source, outcome, &conditions);
-            is_waiting |= outcome.result.is_ok();
-            if conditions != outcome.manifest.conditions && !patched.contains_key(source) {
-                if let Err(error) = patch(client, source, &outcome.manifest, conditions).await {
-                    tracing::debug!(error = format!("{error:#}"), "failed to write a status");
-                    is_waiting = true;
-                    continue;
-                }
-                patched.insert(source.clone(), outcome.manifest.clone());
+            if conditions != outcome.manifest.conditions {
+                let update = Update {
+                    source: source.clone(),
+                    manifest: outcome.manifest.clone(),
+                    conditions,
+                };
+                updates.entry(namespace.clone()).or_default().push(update);
             }
         }
+        for (namespace, updates) in updates {
+            writer.start(Batch { namespace, updates });
+        }
+
         let delay = if is_waiting { backoff.next_delay() } else { RECHECK_INTERVAL };
         tokio::select! {
             Ok(()) = outcomes.changed() => backoff = new_backoff(),
+            Some(written) = writer.next_written() => {
+                patched.extend(written.into_iter().map(|update| (update.source, update.manifest)));
+            }
             () = tokio::time::sleep(delay) => {}
         }
     }
 }
 
+/// New conditions for one version of an object.
+struct Update {
+    source: Source,
+    manifest: Arc<Manifest>,
+    conditions: Value,
+}
+
+struct Batch {
+    namespace: Arc<str>,
+    updates: Vec<Update>,
+}
+
+/// Writes the statuses of each namespace independently, because a tenant can make the requests for its own slow or fail.
+struct StatusWriter {
+    client: Client,
+    requests: Arc<Semaphore>,
+    busy_namespaces: BTreeSet<Arc<str>>,
+    /// Each returns the part of its batch that it wrote.
+    tasks: JoinSet<Batch>,
+}
+
+impl StatusWriter {
+    fn new(client: Client) -> Self {
+        let requests = Arc::new(Semaphore::new(MAX_CONCURRENT_REQUESTS));
+        Self { client, requests, busy_namespaces: BTreeSet::new(), tasks: JoinSet::new() }
+    }
+
+    fn start(&mut self, Batch { namespace, updates }: Batch) {
+        let client = self.client.clone();
+        let requests = self.requests.clone();
+        self.busy_namespaces.insert(namespace.clone());
+        self.tasks.spawn(async move {
+            let mut written = Vec::new();
+            let mut delay = Duration::ZERO;
+            for update in updates {
+                let _permit = requests.acquire().await;
+                match patch(&client, &update).await {
+                    Ok(()) => written.push(update),
+                    Err(error) => {
+                        tracing::debug!(error = format!("{error:#}"), "failed to write a status");
+                        delay = FAILURE_DELAY;
+                    }
+                }
+            }
+
+            tokio::time::sleep(delay).await;
+            Batch { namespace, updates: written }
+        });
+    }
+
+    /// Waits until a batch ends, and returns its successful updates. Returns `None` if none is running. Cancel safe.
+    async fn next_written(&mut self) -> Option<Vec<Update>> {
+        let batch = self.tasks.join_next().await?.expect("invariant: a batch does not panic");
+        self.busy_namespaces.remove(&batch.namespace);
+        Some(batch.updates)
+    }
+}
+
 async fn patch(
     client: &Client,
-    (kind, (namespace, name), _): &Source,
-    manifest: &Manifest,
-    conditions: Value,
+    Update { source, manifest, conditions }: &Update,
 ) -> anyhow::Result<()> {
+    let (kind, (namespace, name), _) = source;
     // The UID is a precondition: a new object of the same name must not get this status.
     let body = json!({"metadata": {"uid": manifest.uid}, "status": {"conditions": conditions}});
     let api = Type::of(*kind).lenient_api(client, namespace);
@@ -185,9 +261,40 @@ fn now() -> String {
 #[cfg(test)]
 mod tests {
     use higuma_model::Kind;
+    use higuma_serve::Json;
+    use higuma_serve::axum::Router;
 
     use super::*;
     use crate::objects::Retained as _;
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_namespace_delays_no_other() {
+        let object = || json!({"metadata": {"name": "deny", "uid": "1"}});
+        let server: Router = Router::new().fallback(move |uri: http::Uri| async move {
+            if uri.path().contains("/evil/") {
+                std::future::pending::<()>().await;
+            }
+            Json(object())
+        });
+
+        let mut writer = StatusWriter::new(Client::new(server, "default"));
+        for (namespace, count) in [("evil", 100), ("shop", 1)] {
+            let update = |_| Update {
+                source: (Kind::MeshTimeout, (namespace.into(), "deny".into()), false),
+                manifest: Arc::new(
+                    Manifest::parse(serde_json::from_value(object()).unwrap()).unwrap(),
+                ),
+                conditions: Value::Null,
+            };
+            writer.start(Batch {
+                namespace: namespace.into(),
+                updates: (0..count).map(update).collect(),
+            });
+        }
+
+        let written = tokio::time::timeout(REQUEST_TIMEOUT / 2, writer.next_written()).await;
+        assert_eq!(written.unwrap().unwrap().len(), 1);
+    }
 
     #[test]
     fn must_converge_again_after_a_new_version_or_a_skip() {

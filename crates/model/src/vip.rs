@@ -290,8 +290,7 @@ pub fn changes<'a>(
     records.clone().for_each(|(name, vip)| usage.add(vip, claims.names.get(name)));
     let mut used: BTreeSet<Ipv4Addr> = records.map(|(_, vip)| vip.address).collect();
     for (name, claim) in new {
-        let limit = if claim.is_local { MAX_VIPS } else { MAX_VIPS - RESERVED_VIPS };
-        if !usage.allows(claim, limit.saturating_sub(used.len())) {
+        if !usage.allows(claim) {
             changes.unallocated += 1;
             continue;
         }
@@ -312,27 +311,52 @@ pub fn changes<'a>(
 /// The number of addresses that each mesh and each remote zone uses.
 #[derive(Default)]
 struct Usage {
+    total: usize,
+    /// Those that no local service claims.
+    remote: usize,
     by_mesh: BTreeMap<String, usize>,
-    by_zone: BTreeMap<Owner, usize>,
+    by_zone: BTreeMap<Owner, ZoneUsage>,
+}
+
+#[derive(Default)]
+struct ZoneUsage {
+    total: usize,
+    by_mesh: BTreeMap<String, usize>,
 }
 
 impl Usage {
     fn add(&mut self, vip: &Vip, claim: Option<&Claim>) {
+        self.total += 1;
+        self.remote += usize::from(claim.is_none_or(|claim| !claim.is_local));
         for mesh in vip.services.keys() {
             *self.by_mesh.entry(mesh.clone()).or_default() += 1;
         }
+
         for zone in claim.iter().flat_map(|claim| &claim.zones) {
-            *self.by_zone.entry(zone.clone()).or_default() += 1;
+            let usage = self.by_zone.entry(zone.clone()).or_default();
+            usage.total += 1;
+            for mesh in vip.services.keys() {
+                *usage.by_mesh.entry(mesh.clone()).or_default() += 1;
+            }
         }
     }
 
-    /// A mesh may use seven eighths of what the others leave free. Another zone may use half, so
-    /// that it cannot use up the share of a mesh.
-    fn allows(&self, claim: &Claim, free: usize) -> bool {
-        let mesh_fits = |mesh| self.by_mesh.get(mesh).copied().unwrap_or(0) < 7 * free;
-        let zone_fits = |zone| self.by_zone.get(zone).copied().unwrap_or(0) < free;
-        claim.services.keys().any(mesh_fits)
-            && (claim.is_local || claim.zones.is_empty() || claim.zones.iter().any(zone_fits))
+    /// Of what the others leave free, a mesh may use seven eighths, and another zone six sevenths. One mesh in one
+    /// other zone may use half, so that neither can use up the share of the other.
+    fn allows(&self, claim: &Claim) -> bool {
+        let mut free = MAX_VIPS.saturating_sub(self.total);
+        if !claim.is_local {
+            free = free.min((MAX_VIPS - RESERVED_VIPS).saturating_sub(self.remote));
+        }
+
+        claim.services.keys().any(|mesh| {
+            let of_mesh = |counts: &BTreeMap<String, usize>| counts.get(mesh).copied().unwrap_or(0);
+            let has_room =
+                |usage: &ZoneUsage| usage.total < 6 * free && of_mesh(&usage.by_mesh) < free;
+            let zone_fits = |zone| self.by_zone.get(zone).is_none_or(has_room);
+            of_mesh(&self.by_mesh) < 7 * free
+                && (claim.is_local || claim.zones.is_empty() || claim.zones.iter().any(zone_fits))
+        })
     }
 }
 
@@ -361,12 +385,6 @@ fn free_address(hostname: &str, block: Option<u8>, used: &BTreeSet<Ipv4Addr>) ->
         })
         .find(|address| !used.contains(address))
         .expect("invariant: MAX_VIPS is far below the number of addresses")
-}
-
-/// Returns all hostnames and their addresses in name order. Skips records that fail to decode.
-pub fn addresses(snapshot: &Snapshot) -> impl Iterator<Item = (&str, Ipv4Addr)> {
-    let vips = snapshot.of_kind(Kind::Vip);
-    vips.filter_map(|vip| Some((vip.key.name(), vip.decode::<Vip>().ok()?.address)))
 }
 
 /// Returns the key of a hostname's Vip.

@@ -180,7 +180,8 @@ pub(crate) async fn meshes(call: Call) -> Result<ApiResponse, ApiError> {
     };
     let meshes =
         state.of_kind(Kind::Mesh).filter(|mesh| can_read(&mesh.key) && query.matches(mesh));
-    let (page, mut items) = (read::page(&parts, &query, meshes.collect()), Vec::new());
+    let page = read::page(&parts, &query, meshes.collect())?;
+    let mut items = Vec::new();
     for mesh in page.items {
         items.push(mesh_insight(&api, &state, mesh).await?);
     }
@@ -219,7 +220,7 @@ pub(crate) async fn services(
         }
     });
     let Some(name) = &params.name else {
-        return Ok(ApiResponse::ok(state.version(), read::page(&parts, &query, all.collect())));
+        return Ok(ApiResponse::ok(state.version(), read::page(&parts, &query, all.collect())?));
     };
     let missing = || ApiError::new(StatusCode::NOT_FOUND, Action::Get.title(), "Not found");
     Ok(ApiResponse::ok(

@@ -111,12 +111,14 @@ pub(crate) async fn list(
         .filter(|resource| caller.can_read(&resource.key) && is_visible(&resource.key))
         .filter(|resource| query.matches(resource))
         .collect();
-    if let Some((mesh, name)) = query.after.as_deref().and_then(|after| after.split_once('/')) {
+    if let Some(after) = query.after.take()
+        && let Some((mesh, name)) = after.split_once('/')
+    {
         let after = Key::new(kind, mesh, name);
         query.offset = matching.partition_point(|resource| resource.key <= after);
     }
 
-    let List { total, items: mut page, mut next } = page(request, &query, matching);
+    let List { total, items: mut page, mut next } = page(request, &query, matching)?;
     if let Some(length) = shortened_length(&snapshot, &page) {
         page.truncate(length);
         next = Some(next_page(request, &query, query.offset + length));
@@ -150,11 +152,16 @@ fn shortened_length(snapshot: &Snapshot, page: &[&Arc<Resource>]) -> Option<usiz
 }
 
 /// Returns the requested page of `all`.
-pub(crate) fn page<T>(request: &Parts, query: &Query, all: Vec<T>) -> List<T> {
+pub(crate) fn page<T>(request: &Parts, query: &Query, all: Vec<T>) -> Result<List<T>, ApiError> {
+    if query.after.is_some() {
+        let violation = Violation::new("after", "is not supported for this list; use offset");
+        return Err(ApiError::invalid(Action::List, vec![violation]));
+    }
+
     let total = all.len();
     let items: Vec<T> = all.into_iter().skip(query.offset).take(query.size).collect();
     let after = query.offset.saturating_add(items.len());
-    List { total, items, next: (after < total).then(|| next_page(request, query, after)) }
+    Ok(List { total, items, next: (after < total).then(|| next_page(request, query, after)) })
 }
 
 pub(crate) fn require_mesh<'a>(

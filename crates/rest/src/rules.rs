@@ -99,7 +99,7 @@ async fn selected(
 
         let proxies =
             keys.iter().filter_map(|key| state.get(key)).filter(|proxy| query.matches(proxy));
-        let List { total, items, next } = read::page(&parts, &query, proxies.collect());
+        let List { total, items, next } = read::page(&parts, &query, proxies.collect())?;
         let items = items.into_iter().map(|proxy| {
             let (key, zone) = (&proxy.key, zone_of(proxy));
             let all = indexes.get(&state, zone, key.mesh()).world().attachments(key).into_iter();
@@ -118,7 +118,7 @@ async fn selected(
             };
             (affected, meta(proxy))
         });
-        (state.version(), List { total, items: items.collect(), next })
+        Ok((state.version(), List { total, items: items.collect(), next }))
     })
-    .await
+    .await?
 }

@@ -269,6 +269,7 @@ async fn rejects_bad_input_in_kuma_format() {
         ("secret", "GET", "/globalsecrets", "", 405, "internal to"),
         ("method", "POST", "/meshes", "", 405, "POST is not supported"),
         ("query", "GET", "/meshes?size=0", "", 400, "from 1 to 1000"),
+        ("query", "GET", "/mesh-insights?after=/a", "", 400, "use offset"),
         ("delete query", "DELETE", "/meshes/default?dry-run=true", "", 400, "not supported here"),
         ("unknown path", "GET", "/nothing/at/all/there/x", "", 404, "no route"),
     ] {

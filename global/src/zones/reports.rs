@@ -112,7 +112,12 @@ impl Reports {
 /// Removes what a zone says about meshes that it may not serve, and shortens what is shown for each of its proxies.
 fn restrict(zone: &Zone, report: &mut ZoneReport) {
     let may_name = |key: Key| key.owning_mesh().is_none_or(|mesh| zone.may_serve(mesh));
+    let was_complete = lists_all_laggards(report);
     report.laggards.retain(|proxy| may_name(Key::proxy(&proxy.mesh, &proxy.name)));
+    if !was_complete && lists_all_laggards(report) {
+        "the zone has proxies of meshes that it may not serve".clone_into(&mut report.pending);
+    }
+
     report.credentials.retain(|notice| may_name(Key::proxy(&notice.mesh, &notice.proxy)));
     report.skipped.retain(|skipped| match &*skipped.mesh {
         "" if matches!(skipped.r#type.parse(), Ok(Kind::Mesh)) => zone.may_serve(&skipped.name),
@@ -307,6 +312,16 @@ mod tests {
             restrict(&zone, &mut report);
             assert_eq!(report.skipped.len() + report.credentials.len(), expected);
         }
+    }
+
+    #[test]
+    fn dropping_proxies_from_a_truncated_list_confirms_no_others() {
+        let laggard = higuma_kds::inbox::Laggard { mesh: "other".into(), ..Default::default() };
+        let laggards = vec![laggard; MAX_LAGGARDS];
+        let mut report = ZoneReport { received: 9, behind: 20, laggards, ..ZoneReport::default() };
+        restrict(&Zone { meshes: vec!["own".into()], ..Zone::default() }, &mut report);
+        assert_eq!(report.laggards, []);
+        assert!(!lists_all_laggards(&report));
     }
 
     #[test]

@@ -16,13 +16,14 @@ use crate::zone::Zone;
 pub(crate) fn serve(
     zone: &Zone,
     sockets: Sockets,
+    trusted_meshes: Vec<String>,
     metrics: &Metrics,
     tasks: &mut Tasks,
 ) -> anyhow::Result<()> {
     let views = zone.views.clone();
     let is_serving = zone.start.is_open();
     let table = if is_serving {
-        NameTable::from_snapshot(&views.borrow().snapshot)
+        NameTable::from_snapshot(&views.borrow().snapshot, &trusted_meshes)
     } else {
         NameTable::unloaded()
     };
@@ -34,7 +35,7 @@ pub(crate) fn serve(
             () = stop.cancelled() => return Ok(()),
             () = start.wait() => {}
         }
-        update_table(views, tables_tx, stop).await
+        update_table(views, &trusted_meshes, tables_tx, stop).await
     });
     let counts = QueryCounts::default();
     metrics.register(|registry| counts.register(registry));
@@ -56,6 +57,7 @@ fn forwarder(local_addr: SocketAddr) -> Option<Forwarder> {
 /// Keeps the name table in sync with the state.
 async fn update_table(
     mut views: watch::Receiver<Arc<View>>,
+    trusted_meshes: &[String],
     tables: watch::Sender<Arc<NameTable>>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
@@ -65,7 +67,7 @@ async fn update_table(
         let view = views.borrow_and_update().clone();
         let delta = previous.as_ref().map(|previous| view.snapshot.since(&previous.snapshot));
         if delta.as_ref().is_none_or(affects_names) {
-            let table = NameTable::from_snapshot(&view.snapshot);
+            let table = NameTable::from_snapshot(&view.snapshot, trusted_meshes);
             tables.send_if_modified(|current| {
                 let changed = **current != table;
                 if changed {

@@ -26,7 +26,7 @@ static CLIENT: LazyLock<Mutex<UdpSocket>> = LazyLock::new(|| {
             let tcp = tokio::net::TcpListener::bind(address).await.expect("bind TCP");
             address_tx.send(udp.local_addr().expect("local address")).expect("send address");
             let state = snapshot([vip("web.mesh", Ipv4Addr::new(240, 0, 0, 1), "east", 1)]);
-            let (_names, table) = watch::channel(Arc::new(NameTable::from_snapshot(&state)));
+            let (_names, table) = watch::channel(Arc::new(NameTable::from_snapshot(&state, &[])));
             let (counts, stop) = (QueryCounts::default(), CancellationToken::new());
             serve(Sockets { udp, tcp }, table, None, counts, stop).await.expect("serve DNS");
         });

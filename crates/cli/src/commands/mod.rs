@@ -149,7 +149,11 @@ fn token(connection: &Connection) -> Result<Option<Token>, Failure> {
     if let Some(file) = &connection.token_file {
         return Token::read(file).map(Some).map_err(Failure::usage);
     }
-    let text = std::env::var("HIGUMA_TOKEN").ok().filter(|text| !text.trim().is_empty());
+    let text = std::env::var("HIGUMA_TOKEN").ok();
+    // A script whose token is missing must not run as the local administrator.
+    if text.as_ref().is_some_and(|text| text.trim().is_empty()) {
+        return Err(Failure::usage("HIGUMA_TOKEN is empty; set it to a token, or unset it"));
+    }
     let token = text.map(Token::try_from).transpose();
     token.map_err(|error| Failure::usage(format!("HIGUMA_TOKEN: {error}")))
 }

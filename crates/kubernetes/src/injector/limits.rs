@@ -1,38 +1,148 @@
 //! The limits on reviews. Any pod can send one, because the API server presents no credential.
+//!
+//! Through a NodePort, a pod can also share the API server's address. A review therefore takes its turn only once it has
+//! arrived, when its sender can no longer delay it.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use higuma_serve::axum::body::{Body, HttpBody as _, to_bytes};
+use futures::TryStreamExt as _;
+use higuma_serve::axum::body::Body;
 use higuma_serve::axum::extract::{Request, State};
 use higuma_serve::axum::http::StatusCode;
 use higuma_serve::axum::middleware::Next;
 use higuma_serve::axum::response::{IntoResponse as _, Response};
 use higuma_serve::{Peer, Turns};
-use tokio::sync::Mutex;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::MAX_REVIEW_BYTES;
 
 /// A parsed value can take a kilobyte. Two versions of the largest resource have fewer.
 const MAX_VALUES: usize = 200_000;
 /// Nearly all reviews are smaller than these, and never wait for a larger one.
-const SMALL_BYTES: u64 = 128 << 10;
+const SMALL_BYTES: usize = 128 << 10;
 const SMALL_VALUES: usize = 8_000;
 const SMALL_PER_ADDRESS: usize = 16;
+/// The size of all reviews in progress, before they are parsed.
+const MAX_BUFFERED_BYTES: usize = 64 << 20;
+/// What a review counts besides its body.
+const REQUEST_BYTES: usize = 16 << 10;
 
 pub(super) struct Limits {
+    buffers: Mutex<Buffers>,
     small: Turns,
     large: Turns,
-    /// Held while a review with many values is handled.
-    parser: Mutex<()>,
+    /// Held while a large review is handled.
+    parser: tokio::sync::Mutex<()>,
 }
 
 impl Limits {
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self {
+            buffers: Mutex::default(),
             small: Turns::new(SMALL_PER_ADDRESS),
             large: Turns::new(1),
-            parser: Mutex::new(()),
+            parser: tokio::sync::Mutex::new(()),
         })
+    }
+
+    fn buffers(&self) -> MutexGuard<'_, Buffers> {
+        self.buffers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The memory of the reviews in progress.
+#[derive(Default)]
+struct Buffers {
+    by_id: HashMap<u64, Buffer>,
+    last_id: u64,
+    bytes: usize,
+}
+
+struct Buffer {
+    bytes: usize,
+    started: Instant,
+    evicted: CancellationToken,
+}
+
+impl Buffers {
+    /// Adds a review, and returns its ID.
+    fn insert(&mut self, evicted: CancellationToken) -> u64 {
+        self.last_id += 1;
+        self.by_id.insert(self.last_id, Buffer { bytes: 0, started: Instant::now(), evicted });
+        self.grow(self.last_id, REQUEST_BYTES);
+        self.last_id
+    }
+
+    /// Beyond the limit, this evicts the reviews that have held the most memory for the longest time.
+    fn grow(&mut self, id: u64, bytes: usize) {
+        let Some(buffer) = self.by_id.get_mut(&id) else { return };
+        buffer.bytes += bytes;
+        self.bytes += bytes;
+
+        let now = Instant::now();
+        let cost = |buffer: &Buffer| (now - buffer.started).as_nanos() * buffer.bytes as u128;
+        while self.bytes > MAX_BUFFERED_BYTES
+            && let Some((&id, buffer)) = self.by_id.iter().max_by_key(|(_, buffer)| cost(buffer))
+        {
+            buffer.evicted.cancel();
+            self.remove(id);
+        }
+    }
+
+    fn remove(&mut self, id: u64) {
+        if let Some(buffer) = self.by_id.remove(&id) {
+            self.bytes -= buffer.bytes;
+        }
+    }
+}
+
+/// A review that counts against the limits until it is dropped.
+struct PendingReview {
+    limits: Arc<Limits>,
+    id: u64,
+}
+
+impl Drop for PendingReview {
+    fn drop(&mut self) {
+        self.limits.buffers().remove(self.id);
+    }
+}
+
+impl PendingReview {
+    async fn read(&self, body: Body) -> anyhow::Result<Vec<u8>> {
+        let mut chunks = body.into_data_stream();
+        let mut json = Vec::new();
+        while let Some(chunk) = chunks.try_next().await? {
+            anyhow::ensure!(
+                json.len() + chunk.len() <= MAX_REVIEW_BYTES,
+                "the review exceeds {MAX_REVIEW_BYTES} bytes"
+            );
+            self.limits.buffers().grow(self.id, chunk.len());
+            json.extend_from_slice(&chunk);
+        }
+        Ok(json)
+    }
+
+    async fn handle(self, request: Request, next: Next) -> Response {
+        let (parts, body) = request.into_parts();
+        let json = match self.read(body).await {
+            Ok(json) => json,
+            Err(error) => return (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
+        };
+        let values = count_values(&json);
+        if values > MAX_VALUES {
+            let reason = format!("the review has more than {MAX_VALUES} values: split the object");
+            return (StatusCode::PAYLOAD_TOO_LARGE, reason).into_response();
+        }
+
+        let address = parts.extensions.get::<Peer>().map(|peer| peer.addr.ip().to_string());
+        let is_small = json.len() <= SMALL_BYTES && values <= SMALL_VALUES;
+        let queue = if is_small { &self.limits.small } else { &self.limits.large };
+        let _turn = queue.acquire(&address.unwrap_or_default()).await;
+        let _parser = if is_small { None } else { Some(self.limits.parser.lock().await) };
+        next.run(Request::from_parts(parts, Body::from(json))).await
     }
 }
 
@@ -42,24 +152,14 @@ pub(super) async fn enforce(
     request: Request,
     next: Next,
 ) -> Response {
-    let (parts, body) = request.into_parts();
-    let address = parts.extensions.get::<Peer>().map(|peer| peer.addr.ip().to_string());
-    let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES);
-    let queue = if is_small { &limits.small } else { &limits.large };
-    let _turn = queue.acquire(&address.unwrap_or_default()).await;
-
-    let json = match to_bytes(body, MAX_REVIEW_BYTES).await {
-        Ok(json) => json,
-        Err(error) => return (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
-    };
-    let values = count_values(&json);
-    if values > MAX_VALUES {
-        let reason = format!("the review has more than {MAX_VALUES} values: split the object");
-        return (StatusCode::PAYLOAD_TOO_LARGE, reason).into_response();
+    let evicted = CancellationToken::new();
+    let id = limits.buffers().insert(evicted.clone());
+    let review = PendingReview { limits, id };
+    match evicted.run_until_cancelled(review.handle(request, next)).await {
+        Some(response) => response,
+        None => (StatusCode::TOO_MANY_REQUESTS, "too many reviews are in progress; try again")
+            .into_response(),
     }
-
-    let _parser = if values > SMALL_VALUES { Some(limits.parser.lock().await) } else { None };
-    next.run(Request::from_parts(parts, Body::from(json))).await
 }
 
 /// Returns a bound on the number of values within a JSON text, without parsing it.
@@ -82,7 +182,41 @@ fn count_values(json: &[u8]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::count_values;
+    use std::time::Duration;
+
+    use futures::{StreamExt as _, stream};
+    use higuma_serve::axum::{Router, middleware};
+    use tokio::task::JoinSet;
+    use tokio::time::timeout;
+    use tower::ServiceExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn unfinished_reviews_from_the_same_address_give_way() {
+        const SECOND: Duration = Duration::from_secs(1);
+        let limits = Limits::new();
+        let layer = middleware::from_fn_with_state(limits.clone(), enforce);
+        let server: Router = Router::new().fallback(async || "allowed").layer(layer);
+
+        let mut unfinished = JoinSet::new();
+        for _ in 0..100 {
+            let chunks = stream::iter([anyhow::Ok(vec![b' '; 1 << 20])]).chain(stream::pending());
+            unfinished.spawn(server.clone().oneshot(Request::new(Body::from_stream(chunks))));
+        }
+        while let Ok(Some(evicted)) = timeout(SECOND, unfinished.join_next()).await {
+            assert_eq!(evicted.unwrap().unwrap().status(), StatusCode::TOO_MANY_REQUESTS);
+        }
+        assert_eq!(unfinished.len(), 63);
+
+        for bytes in [10, 2 << 20] {
+            let response = server.clone().oneshot(Request::new(Body::from(vec![b' '; bytes])));
+            assert_eq!(timeout(SECOND, response).await.unwrap().unwrap().status(), StatusCode::OK);
+        }
+
+        unfinished.shutdown().await;
+        assert_eq!(limits.buffers().bytes, 0);
+    }
 
     #[test]
     fn counts_values_outside_strings() {

@@ -242,6 +242,15 @@ fn longest_service_account_stays_part_of_the_identity() {
 }
 
 #[test]
+fn pod_on_the_host_network_has_no_dataplane() {
+    let mut pod = pod();
+    pod["spec"]["hostNetwork"] = json!(true);
+    let cluster = Cluster { pods: table(&[pod]), ..cluster() };
+    let proxy = cluster.proxy(&identity(), &key(), &snapshot([]), true);
+    assert!(matches!(proxy, Err(PodError::Unknown(_))));
+}
+
+#[test]
 fn pod_without_a_sandbox_loses_its_proxy() {
     let document = cluster().proxy(&identity(), &key(), &snapshot([]), true).unwrap().document;
     let resource = stored(&document, Owner::zone("east"));

@@ -221,6 +221,39 @@ fn one_mesh_or_zone_cannot_take_all_addresses() {
     }
 }
 
+/// Returns the records after each mesh in turn has claimed all addresses in a zone, or else locally.
+fn fill(claims: &mut Claims, greedy: &[(&str, Option<&str>)]) -> Records {
+    let mut records = Records::new();
+    for (step, (mesh, zone)) in greedy.iter().enumerate() {
+        for number in 0..MAX_VIPS {
+            claims.add_generated(&format!("a{step}-{number}.mesh"), mesh, "greedy", *zone);
+        }
+        reconcile(&mut records, claims, false);
+    }
+    records
+}
+
+#[test]
+fn mesh_leaves_addresses_for_other_meshes_in_all_zones() {
+    for zones in [[None, Some("west")], [Some("west"), None]] {
+        let mut claims = Claims::default();
+        let mut records = fill(&mut claims, &zones.map(|zone| ("evil", zone)));
+        claims.add_generated("far.mesh", "good", "far", Some("west"));
+        claims.add_generated("near.mesh", "good", "near", None);
+        reconcile(&mut records, &claims, false);
+        assert!(records.contains_key("far.mesh") && records.contains_key("near.mesh"), "{zones:?}");
+    }
+}
+
+#[test]
+fn zone_leaves_addresses_for_other_zones_in_all_meshes() {
+    let mut claims = Claims::default();
+    let mut records = fill(&mut claims, &["a", "b", "c", "d"].map(|mesh| (mesh, Some("evil"))));
+    claims.add_generated("far.mesh", "a", "far", Some("west"));
+    reconcile(&mut records, &claims, false);
+    assert!(records.contains_key("far.mesh"));
+}
+
 /// Regression test: nine proxies with 8,000 services each exhausted the pool.
 #[test]
 fn inbound_limit_bounds_names_per_proxy() {

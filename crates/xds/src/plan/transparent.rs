@@ -3,12 +3,13 @@
 //! Envoy hands a redirected connection to the listener with its original destination. If there is
 //! none, the listener that accepted it passes it through or closes it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::spec::{Redirect, TransparentProxying};
-use higuma_model::{Account, Owner, QuotaScope};
+use higuma_model::{Account, Key, Owner, QuotaScope};
 use higuma_policy::plan::{ConnectionSettings, Limit, Passthrough};
 use higuma_policy::{ANY_SERVICE, Destination, NAMESPACE_LABEL, Tags};
 
@@ -22,7 +23,16 @@ use crate::names;
 use crate::proxy::Problem;
 use crate::world::{Service, VipClaim};
 
-impl Sidecar<'_> {
+/// The services whose instances are called at their own addresses, by name.
+type DirectServices<'a> = BTreeMap<&'a str, &'a Service>;
+
+/// The resources that forward a connection to its original destination.
+struct DirectRoute {
+    cluster: Shared<ClusterPlan>,
+    filter: Shared<FilterPlan>,
+}
+
+impl<'a> Sidecar<'a> {
     /// Returns whether connections to `address` arrive by redirection, so that Envoy must not bind it.
     pub(super) fn is_virtual(&self, (ip, _): Address) -> bool {
         self.dataplane.networking.transparent().is_some() && !ip.is_loopback()
@@ -36,9 +46,11 @@ impl Sidecar<'_> {
                 Err(reason) => self.report(format!("redirect port {port}: {reason}")),
             }
         }
+
+        let mut direct_services = DirectServices::new();
         for service in self.mesh.reachable(&self.proxy.key) {
             self.add_named_outbounds(service);
-            self.add_cluster_outbounds(service);
+            self.add_cluster_outbounds(service, &mut direct_services);
         }
         // Forwarding a query for an unreachable service could send its calls out of the mesh.
         for (name, address) in self.world.public_names(self.proxy.key.mesh()) {
@@ -49,9 +61,12 @@ impl Sidecar<'_> {
         if !direct.is_empty() {
             let services =
                 self.mesh.services().filter(|service| service.is_tag() && is_direct(&service.name));
-            services.for_each(|service| self.add_direct_access(service));
+            for service in services {
+                direct_services.insert(&service.name, service);
+            }
             self.plan.direct_access.extend(direct.iter().map(|name| name.as_str().into()));
         }
+        self.add_direct_access(&direct_services);
     }
 
     fn add_redirect_listener(&mut self, redirect: Redirect, address: Address) {
@@ -119,8 +134,8 @@ impl Sidecar<'_> {
     }
 
     /// Adds outbounds on the addresses that Kubernetes' DNS returns for a service, and on those of its
-    /// external servers.
-    fn add_cluster_outbounds(&mut self, service: &Arc<str>) {
+    /// external servers. A headless Service is added to `direct` instead.
+    fn add_cluster_outbounds(&mut self, service: &Arc<str>, direct: &mut DirectServices<'a>) {
         let servers = self.mesh.service(service).into_iter().flat_map(|it| it.intercepted());
         let servers =
             servers.filter_map(|it| Some(SocketAddr::new(it.address.parse().ok()?, it.port)));
@@ -128,8 +143,10 @@ impl Sidecar<'_> {
         let servers = servers.filter(|address| !address.ip().is_loopback()).map(Some);
         for address in self.world.cluster_addresses(service).chain(servers) {
             let Some(address) = address.map(|address| (address.ip(), address.port())) else {
-                if let Some(service) = self.mesh.service(service) {
-                    self.add_headless(service);
+                if let Some(service) = self.mesh.service(service)
+                    && self.charge_headless(service)
+                {
+                    direct.insert(&service.name, service);
                 }
                 self.plan.direct_access.push(service.clone());
                 continue;
@@ -145,10 +162,10 @@ impl Sidecar<'_> {
         self.plan.hostnames.push(self.world.cache().hostnames.intern(hostname));
     }
 
-    /// Adds the pods of a headless Service. In the proxies of other namespaces, its own pays for them.
-    fn add_headless(&mut self, service: &Service) {
+    /// Charges the pods of another namespace's headless Service to that namespace. Returns whether they fit.
+    fn charge_headless(&mut self, service: &Service) -> bool {
         let instances = &service.members.instances;
-        let Some((pod, _)) = instances.keys().next() else { return };
+        let Some((pod, _)) = instances.keys().next() else { return true };
         let client = self.mesh.proxy(self.world.zone(), &self.proxy.key, self.dataplane);
         let own_namespace = client.labels.get(NAMESPACE_LABEL);
 
@@ -166,10 +183,11 @@ impl Sidecar<'_> {
                     service.name,
                     self.memory_usage.over_quota(&account)
                 );
-                return self.plan.report(Problem::skipped(pod, message));
+                self.plan.report(Problem::skipped(pod, message));
+                return false;
             }
         }
-        self.add_direct_access(service);
+        true
     }
 
     /// Returns the connect timeout for `service`. Only an outbound evaluates producer policies, within their quotas.
@@ -183,24 +201,72 @@ impl Sidecar<'_> {
         selection.cluster(service, self.context()).connect
     }
 
-    /// Adds a listener for each instance of a service in this zone, which connects only to it.
-    fn add_direct_access(&mut self, service: &Service) {
-        let name = Arc::<str>::from(format!("direct_access:{}", service.name));
-        let (mesh, mut to) = (self.mesh_name.clone(), Vec::new());
-        to.extend(service.facts.identities.iter().cloned());
-        to.extend(to.is_empty().then(|| service.name.clone()));
-        let params = self.whole.settings.tls.clone();
-        let tls = self.mesh.mtls.sends_tls.then_some(UpstreamTls {
-            mesh,
-            services: to,
+    /// Adds a listener for each instance of the services in this zone, which connects only to it.
+    ///
+    /// Several proxies can claim one address, for example if a pod's status is stale. The network decides which of them
+    /// answers, so each is accepted there.
+    fn add_direct_access(&mut self, services: &DirectServices<'_>) {
+        let own_address = self.dataplane.networking.address.parse();
+        let mut claims = BTreeMap::<Address, BTreeMap<&Key, &Service>>::new();
+        for service in services.values() {
+            for ((proxy, _), instance) in &service.members.instances {
+                let address = (instance.address, instance.port);
+                if own_address != Ok(instance.address) && self.is_virtual(address) {
+                    claims.entry(address).or_default().entry(proxy).or_insert(service);
+                }
+            }
+        }
+
+        let mut routes = BTreeMap::new();
+        for (address, claimants) in claims {
+            if self.bind(address).is_err() {
+                continue;
+            }
+
+            let claimants = Vec::from_iter(claimants.into_values());
+            let service = &claimants[0].name;
+            let name = if claimants.iter().all(|other| other.name == *service) {
+                format!("direct_access:{service}")
+            } else {
+                format!("direct_access:shared|{}", SocketAddr::from(address))
+            };
+            let route =
+                routes.entry(name).or_insert_with_key(|name| self.direct_route(name, &claimants));
+            let listener = ListenerPlan {
+                service: Some(service.clone()),
+                is_virtual: true,
+                ..ListenerPlan::new(
+                    Direction::Outbound,
+                    address,
+                    Handler::Direct(route.filter.clone()),
+                )
+            };
+            self.plan.listeners.push(self.world.cache().listeners.intern(&listener));
+        }
+        self.plan.clusters.extend(routes.into_values().map(|route| route.cluster));
+    }
+
+    /// Returns a route that accepts the identities of all `services`.
+    fn direct_route(&self, name: &str, services: &[&Service]) -> DirectRoute {
+        let mut identities = BTreeSet::new();
+        let mut connect_timeout = Duration::ZERO;
+        for service in services {
+            identities.extend(service.facts.identities.iter().cloned());
+            if service.facts.identities.is_empty() {
+                identities.insert(service.name.clone());
+            }
+            connect_timeout = connect_timeout.max(self.connect_timeout(&service.name));
+        }
+
+        let name = Arc::<str>::from(name);
+        let tls = self.mesh.mtls.sends_tls.then(|| UpstreamTls {
+            mesh: self.mesh_name.clone(),
+            services: Vec::from_iter(identities),
             sni: None,
-            params,
+            params: self.whole.settings.tls.clone(),
         });
-        let cluster = ClusterPlan {
-            tls,
-            connect_timeout: self.connect_timeout(&service.name),
-            ..ClusterPlan::original_destination(&name)
-        };
+        let cluster =
+            ClusterPlan { tls, connect_timeout, ..ClusterPlan::original_destination(&name) };
         let kind = FilterKind::TcpProxy {
             clusters: vec![(name.clone(), 1)],
             connection: ConnectionSettings {
@@ -211,21 +277,11 @@ impl Sidecar<'_> {
             logs_failures: true,
             logs: Vec::new(),
         };
-        let proxy = FilterPlan { name: name.clone(), stat_prefix: name, kind };
-        let proxy: Shared<_> = self.world.cache().filters.intern(&proxy);
-        for instance in service.members.instances.values() {
-            let address = (instance.address, instance.port);
-            let is_own = self.dataplane.networking.address.parse() == Ok(instance.address);
-            if !is_own && self.is_virtual(address) && self.bind(address).is_ok() {
-                let handler = Handler::Direct(proxy.clone());
-                let listener = ListenerPlan {
-                    service: Some(service.name.clone()),
-                    is_virtual: true,
-                    ..ListenerPlan::new(Direction::Outbound, address, handler)
-                };
-                self.plan.listeners.push(self.world.cache().listeners.intern(&listener));
-                self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
-            }
+        let filter = FilterPlan { name: name.clone(), stat_prefix: name, kind };
+        let cache = self.world.cache();
+        DirectRoute {
+            cluster: cache.clusters.intern(&cluster),
+            filter: cache.filters.intern(&filter),
         }
     }
 }

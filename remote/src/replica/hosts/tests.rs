@@ -29,7 +29,7 @@ struct Fixture {
 
 fn table(names: &[(&str, [u8; 4])]) -> Arc<NameTable> {
     let records = names.iter().map(|(name, ip)| vip(name, Ipv4Addr::from(*ip), "dns", 1));
-    Arc::new(NameTable::from_snapshot(&snapshot(records)))
+    Arc::new(NameTable::from_snapshot(&snapshot(records), &[]))
 }
 
 /// Binds a TCP and a UDP socket to the same port.

@@ -10,7 +10,10 @@ fn zone() -> Topology {
     Topology::new()
         .zone("solo", 1)
         .workload("solo", Workload::new("web"))
-        .configure("remote", Settings::new().flag("--dns-port", 53))
+        .configure(
+            "remote",
+            Settings::new().flag("--dns-port", 53).flag("--dns-trusted-meshes", "default"),
+        )
         .configure("proxy", Settings::new().switch("--bind-outbounds"))
 }
 
@@ -59,10 +62,28 @@ async fn names_resolve_within_each_mesh() -> Result<()> {
     })
     .await?;
 
+    check_other_domains(&lab).await?;
+
     // `use-vc` makes the resolver use TCP.
     lab.set_resolv_conf("web", &format!("{resolver}options use-vc\n"))?;
     assert_eq!(instance(&lab, "web", "billing.mesh").await?, "billing");
     lab.finish()
+}
+
+/// The zone answers all meshes alike, so only a trusted one can take a name outside `.mesh`.
+async fn check_other_domains(lab: &Lab) -> Result<()> {
+    for mesh in ["other", "default"] {
+        let outbound = json!({
+            "type": "VirtualOutbound", "mesh": mesh, "name": "public",
+            "selectors": [{"match": {"kuma.io/service": "billing"}}],
+            "conf": {"host": format!("{{{{.s}}}}.{mesh}.test"), "port": "80", "parameters": [{"name": "s", "tagKey": "kuma.io/service"}]},
+        });
+        lab.apply(&outbound.to_string()).await?;
+    }
+
+    assert_eq!(instance(lab, "web", "billing.default.test").await?, "billing");
+    curl(lab, "web", "billing.other.test").exits(CURL_RESOLVE_FAILED).await?;
+    Ok(())
 }
 
 async fn instance(lab: &Lab, client: &str, host: &str) -> Result<Value> {

@@ -173,6 +173,34 @@ async fn check_no_loops(lab: &Lab) -> Result<()> {
 }
 
 #[tokio::test]
+async fn direct_access_works_while_other_proxies_claim_the_address() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("curl"));
+    let web = Workload::new("web").transparent_with(json!({"directAccessServices": ["*"]}));
+    let topology = Topology::new()
+        .zone("solo", 1)
+        .workload("solo", web)
+        .workload("solo", Workload::new("api").transparent());
+    let lab = Lab::namespaces(topology).await?;
+    let address = lab.address("api")?;
+
+    for name in ["a-stale", "z-stale"] {
+        let inbound = json!({"port": 8080, "tags": {"kuma.io/service": name}});
+        let networking = json!({"address": address, "inbound": [inbound]});
+        let stale = json!({"type": "Dataplane", "name": name, "networking": networking});
+        lab.apply(&stale.to_string()).await?;
+    }
+
+    eventually("the call goes through the shared cluster", || async {
+        ensure!(instance(&lab, "web", &format!("{address}:8080")).await? == "api");
+        let stats = lab.envoy_stats("web", "direct_access_shared.*upstream_cx_total$").await?;
+        ensure!(stats.into_values().any(|count| count > 0));
+        Ok(())
+    })
+    .await?;
+    lab.finish()
+}
+
+#[tokio::test]
 async fn direct_access_to_a_local_address_does_not_loop() -> Result<()> {
     require!(Namespaces, Binary("nft"), Binary("curl"));
     let web = Workload::new("web").transparent_with(json!({"directAccessServices": ["*"]}));
