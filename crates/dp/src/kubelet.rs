@@ -12,7 +12,7 @@ use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::{Path, Query, State};
 use higuma_serve::axum::routing::get;
 use higuma_serve::{HttpServer, Metrics, Readiness, diagnostics, listen};
-use http::{HeaderName, HeaderValue, StatusCode};
+use http::{Extensions, HeaderName, HeaderValue, StatusCode};
 use prost::Message as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -23,8 +23,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::{Admin, AdminAddress, ControlPlane, ProxyDocument, call};
 
-/// The kubelet has a few requests per container in flight.
-const MAX_CONNECTIONS: usize = 64;
+/// The kubelet needs only a few, but a burst from its address must not evict a connection before its request is read.
+const MAX_CONNECTIONS: usize = 512;
 /// The kubelet uses HTTP/1.1.
 const MAX_STREAMS: u32 = 4;
 /// Shorter than the timeout of the startup probe.
@@ -60,7 +60,7 @@ pub struct KubeletArgs {
 
 #[derive(Debug, Deserialize)]
 struct Probe {
-    /// Secret for a lifecycle hook.
+    /// A secret, which only those who can read the pod know.
     id: String,
     protocol: Protocol,
     port: u16,
@@ -223,10 +223,14 @@ async fn wait_for_drain(kubelet: &Kubelet) {
 async fn probe(
     State(kubelet): State<Arc<Kubelet>>,
     Path(id): Path<String>,
+    extensions: Extensions,
 ) -> (StatusCode, String) {
     let Some(index) = kubelet.probes.iter().position(|probe| probe.id == id) else {
         return (StatusCode::NOT_FOUND, String::new());
     };
+
+    // Through a NodePort, others can share the kubelet's address, and their connections would evict this one.
+    higuma_serve::http::authenticated(&extensions, &"kubelet".into());
 
     let mut run = kubelet.probes[index].run.lock().await.join(kubelet.clone().outcome(index));
     let outcome = run.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());

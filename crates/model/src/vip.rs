@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use higuma_meter::Steps;
 use higuma_policy::Destination;
 use higuma_policy::services::{ExternalService, ServiceKind, VirtualOutbound};
 
@@ -35,6 +36,10 @@ pub const MAX_VIPS: usize = 65_536;
 
 /// The number of VIPs reserved for local services, so that other zones cannot exhaust the pool.
 const RESERVED_VIPS: usize = 16_384;
+const MAX_REMOTE_VIPS: usize = MAX_VIPS - RESERVED_VIPS;
+
+/// The work that each mesh gets to find which unclaimed names its templates could yield. It suffices for thousands.
+const RETENTION_STEPS: Steps = Steps(4_000_000);
 
 /// DNS limits (RFC 1035, section 2.3.4) for a label and for a name without its trailing dot.
 const MAX_LABEL_BYTES: usize = 63;
@@ -187,6 +192,11 @@ impl Claims {
         claims
     }
 
+    fn may_generate(&self, mesh: &str, service: &str, name: &str) -> bool {
+        let mut templates = self.templates.iter().filter(|(of, _)| **of == *mesh);
+        templates.any(|(_, template)| template.may_generate(service, name))
+    }
+
     /// Adds a claim to a generated name. `zone` runs the service, unless this zone does.
     pub fn add_generated(&mut self, name: &str, mesh: &str, holder: &str, zone: Option<&str>) {
         let claim = self.names.entry(name.to_owned()).or_default();
@@ -253,20 +263,25 @@ pub fn changes<'a>(
 ) -> Changes {
     let mut changes = Changes::default();
     let mut known = BTreeSet::new();
+    let mut steps_by_mesh = BTreeMap::new();
     for (name, record) in records.clone() {
         known.insert(name);
         let claim = claims.names.get(name);
         let mut vip = record.clone();
         vip.services.retain(|mesh, service| {
-            let mut templates = claims.templates.iter().filter(|(of, _)| **of == **mesh);
-            claim.is_some_and(|claim| claim.contains(mesh, service))
-                || (names(service).any(|own| own == name)
-                    || templates.any(|(_, template)| template.may_generate(service, name)))
-                    && is_retained(Unclaimed {
-                        name,
-                        mesh,
-                        namespace: Destination::namespace_of(service),
-                    })
+            if claim.is_some_and(|claim| claim.contains(mesh, service)) {
+                return true;
+            }
+
+            let steps = steps_by_mesh.entry(mesh.clone()).or_insert(RETENTION_STEPS);
+            let may_return = names(service).any(|own| own == name)
+                || steps.run(|| claims.may_generate(mesh, service, name)) == Some(true);
+            may_return
+                && is_retained(Unclaimed {
+                    name,
+                    mesh,
+                    namespace: Destination::namespace_of(service),
+                })
         });
         if let Some(claim) = claim {
             claim.assign_holders(&mut vip);
@@ -311,50 +326,58 @@ pub fn changes<'a>(
 /// The number of addresses that each mesh and each remote zone uses.
 #[derive(Default)]
 struct Usage {
-    total: usize,
+    all: Count,
     /// Those that no local service claims.
-    remote: usize,
-    by_mesh: BTreeMap<String, usize>,
-    by_zone: BTreeMap<Owner, ZoneUsage>,
+    remote: Count,
+    by_zone: BTreeMap<Owner, Count>,
 }
 
 #[derive(Default)]
-struct ZoneUsage {
+struct Count {
     total: usize,
     by_mesh: BTreeMap<String, usize>,
+}
+
+impl Count {
+    /// A mesh can exceed its `share` by moving services between zones. The excess does not count against the others.
+    fn add(&mut self, vip: &Vip, share: usize) {
+        let mut is_within_share = vip.services.is_empty();
+        for mesh in vip.services.keys() {
+            let count = self.by_mesh.entry(mesh.clone()).or_default();
+            is_within_share |= *count < share;
+            *count += 1;
+        }
+        self.total += usize::from(is_within_share);
+    }
+
+    fn of_mesh(&self, mesh: &str) -> usize {
+        self.by_mesh.get(mesh).copied().unwrap_or(0)
+    }
 }
 
 impl Usage {
     fn add(&mut self, vip: &Vip, claim: Option<&Claim>) {
-        self.total += 1;
-        self.remote += usize::from(claim.is_none_or(|claim| !claim.is_local));
-        for mesh in vip.services.keys() {
-            *self.by_mesh.entry(mesh.clone()).or_default() += 1;
+        self.all.add(vip, MAX_VIPS);
+        if claim.is_none_or(|claim| !claim.is_local) {
+            self.remote.add(vip, MAX_REMOTE_VIPS / 8 * 7);
         }
-
         for zone in claim.iter().flat_map(|claim| &claim.zones) {
-            let usage = self.by_zone.entry(zone.clone()).or_default();
-            usage.total += 1;
-            for mesh in vip.services.keys() {
-                *usage.by_mesh.entry(mesh.clone()).or_default() += 1;
-            }
+            self.by_zone.entry(zone.clone()).or_default().add(vip, MAX_REMOTE_VIPS / 2);
         }
     }
 
     /// Of what the others leave free, a mesh may use seven eighths, and another zone six sevenths. One mesh in one
     /// other zone may use half, so that neither can use up the share of the other.
     fn allows(&self, claim: &Claim) -> bool {
-        let mut free = MAX_VIPS.saturating_sub(self.total);
+        let mut free = MAX_VIPS.saturating_sub(self.all.total);
         if !claim.is_local {
-            free = free.min((MAX_VIPS - RESERVED_VIPS).saturating_sub(self.remote));
+            free = free.min(MAX_REMOTE_VIPS.saturating_sub(self.remote.total));
         }
 
         claim.services.keys().any(|mesh| {
-            let of_mesh = |counts: &BTreeMap<String, usize>| counts.get(mesh).copied().unwrap_or(0);
-            let has_room =
-                |usage: &ZoneUsage| usage.total < 6 * free && of_mesh(&usage.by_mesh) < free;
+            let has_room = |count: &Count| count.total < 6 * free && count.of_mesh(mesh) < free;
             let zone_fits = |zone| self.by_zone.get(zone).is_none_or(has_room);
-            of_mesh(&self.by_mesh) < 7 * free
+            self.all.of_mesh(mesh) < 7 * free
                 && (claim.is_local || claim.zones.is_empty() || claim.zones.iter().any(zone_fits))
         })
     }

@@ -13,6 +13,7 @@ use higuma_serve::axum::http::StatusCode;
 use higuma_serve::axum::middleware::Next;
 use higuma_serve::axum::response::{IntoResponse as _, Response};
 use higuma_serve::{Peer, Turns};
+use serde::Deserialize;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -24,6 +25,9 @@ const MAX_VALUES: usize = 200_000;
 const SMALL_BYTES: usize = 128 << 10;
 const SMALL_VALUES: usize = 8_000;
 const SMALL_PER_ADDRESS: usize = 16;
+/// All namespaces share the API server's address, and even a small review can be slow to evaluate.
+const REVIEWS_PER_NAMESPACE: usize = 4;
+const THREADS_PER_ADDRESS: usize = 6;
 /// The size of all reviews in progress, before they are parsed.
 const MAX_BUFFERED_BYTES: usize = 64 << 20;
 /// What a review counts besides its body.
@@ -31,6 +35,8 @@ const REQUEST_BYTES: usize = 16 << 10;
 
 pub(super) struct Limits {
     buffers: Mutex<Buffers>,
+    namespaces: Turns,
+    threads: Turns,
     small: Turns,
     large: Turns,
     /// Held while a large review is handled.
@@ -41,6 +47,8 @@ impl Limits {
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self {
             buffers: Mutex::default(),
+            namespaces: Turns::new(REVIEWS_PER_NAMESPACE),
+            threads: Turns::new(THREADS_PER_ADDRESS),
             small: Turns::new(SMALL_PER_ADDRESS),
             large: Turns::new(1),
             parser: tokio::sync::Mutex::new(()),
@@ -138,15 +146,20 @@ impl PendingReview {
         }
 
         let address = parts.extensions.get::<Peer>().map(|peer| peer.addr.ip().to_string());
+        let address = address.unwrap_or_default();
+        let namespace = format!("{address}/{:.63}", namespace_of(&json).unwrap_or_default());
+        let _namespace_turn = self.limits.namespaces.acquire(&namespace).await;
+
         let is_small = json.len() <= SMALL_BYTES && values <= SMALL_VALUES;
         let queue = if is_small { &self.limits.small } else { &self.limits.large };
-        let _turn = queue.acquire(&address.unwrap_or_default()).await;
+        let _turn = queue.acquire(&address).await;
         let _parser = if is_small { None } else { Some(self.limits.parser.lock().await) };
-        next.run(Request::from_parts(parts, Body::from(json))).await
+        let response = next.run(Request::from_parts(parts, Body::from(json)));
+        self.limits.threads.run_blocking(&address, response).await
     }
 }
 
-/// Middleware that bounds the memory of the reviews in progress.
+/// Middleware that bounds the memory and the threads of the reviews in progress.
 pub(super) async fn enforce(
     State(limits): State<Arc<Limits>>,
     request: Request,
@@ -160,6 +173,23 @@ pub(super) async fn enforce(
         None => (StatusCode::TOO_MANY_REQUESTS, "too many reviews are in progress; try again")
             .into_response(),
     }
+}
+
+/// Returns the namespace of a review, and skips the rest.
+fn namespace_of(json: &[u8]) -> Option<&str> {
+    #[derive(Deserialize)]
+    struct Review<'a> {
+        #[serde(borrow)]
+        request: Subject<'a>,
+    }
+
+    #[derive(Deserialize)]
+    struct Subject<'a> {
+        namespace: &'a str,
+    }
+
+    let review: Review<'_> = serde_json::from_slice(json).ok()?;
+    Some(review.request.namespace)
 }
 
 /// Returns a bound on the number of values within a JSON text, without parsing it.
@@ -216,6 +246,34 @@ mod tests {
 
         unfinished.shutdown().await;
         assert_eq!(limits.buffers().bytes, 0);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn slow_reviews_of_a_namespace_block_no_other() {
+        let release = Arc::new(std::sync::OnceLock::new());
+        let released = release.clone();
+        let handler = async move |review: String| {
+            if review.contains("evil") {
+                released.wait();
+            }
+        };
+        let server: Router = Router::new()
+            .fallback(handler)
+            .layer(middleware::from_fn_with_state(Limits::new(), enforce));
+
+        let (sender, responses) = std::sync::mpsc::channel();
+        let mut reviews = JoinSet::new();
+        for namespace in ["evil"; 50].into_iter().chain(["shop"]) {
+            let review = serde_json::json!({"request": {"namespace": namespace}});
+            let response = server.clone().oneshot(Request::new(Body::from(review.to_string())));
+            let sender = sender.clone();
+            reviews.spawn(async move { sender.send(response.await.unwrap().status()) });
+        }
+
+        let first = responses.recv_timeout(Duration::from_secs(60));
+        release.set(()).unwrap();
+        reviews.join_all().await;
+        assert_eq!(first, Ok(StatusCode::OK));
     }
 
     #[test]

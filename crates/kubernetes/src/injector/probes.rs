@@ -13,7 +13,7 @@ const HOOK_TIMEOUT_SECONDS: u64 = 3600;
 /// The default of `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_SECONDS: u64 = 30;
 
-/// Each hook repeats the secret, which should be a UUID.
+/// Each probe and hook repeats the secret, which should be a UUID.
 const MAX_SECRET_BYTES: usize = 64;
 
 /// The places in a container that may hold a request to it.
@@ -28,7 +28,7 @@ const HANDLERS: [&str; 5] = [
 /// Points the pod's probes and hooks at the agent, and returns the requests to make for them. With
 /// `waits_for_drain`, a server is not terminated until its callers have stopped sending requests, or
 /// half of its grace period has passed.
-/// Hooks have side effects, so their paths contain `secret`.
+/// The paths contain `secret`, by which the agent recognizes the kubelet.
 ///
 /// # Errors
 /// Fails if a port is unknown or is the agent's own, or if the secret is too long.
@@ -64,10 +64,7 @@ pub(super) fn rewrite(
                     request["port"] != agent_port,
                     "{pointer}: the sidecar needs port {agent_port}"
                 );
-                let id = match pointer.starts_with("/lifecycle") {
-                    true => format!("{}-{secret}", requests.len()),
-                    false => requests.len().to_string(),
-                };
+                let id = format!("{}-{secret}", requests.len());
                 handler["httpGet"] = json!({"path": format!("/probes/{id}"), "port": agent_port});
                 request["id"] = id.into();
                 requests.push(request);

@@ -35,7 +35,7 @@ fn probes_go_through_the_agent_and_keep_their_settings() {
     let container = &pod["spec"]["containers"][0];
     assert_eq!(
         container["livenessProbe"],
-        json!({"httpGet": {"port": 9001, "path": "/probes/0"}, "timeoutSeconds": 2})
+        json!({"httpGet": {"port": 9001, "path": "/probes/0-secret"}, "timeoutSeconds": 2})
     );
     assert_eq!(container["lifecycle"], hook);
     assert!(pod["spec"]["initContainers"][1]["env"].to_string().contains("/$$(A)"));

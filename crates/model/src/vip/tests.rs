@@ -246,6 +246,32 @@ fn mesh_leaves_addresses_for_other_meshes_in_all_zones() {
 }
 
 #[test]
+fn mesh_that_moves_to_another_zone_leaves_addresses_there() {
+    let mut records = fill(&mut Claims::default(), &[("evil", None)]);
+    let mut claims = Claims::default();
+    for name in records.keys() {
+        claims.add_generated(name, "evil", "greedy", Some("west"));
+    }
+
+    claims.add_generated("far.mesh", "good", "far", Some("west"));
+    reconcile(&mut records, &claims, false);
+    assert!(records.contains_key("far.mesh"));
+}
+
+#[test]
+fn templates_of_a_mesh_get_limited_work_for_retention() {
+    let records = fill(&mut Claims::default(), &[("evil", None)]);
+    let conf = json!({"host": "{{.s}}".repeat(32), "port": "80", "parameters": [{"name": "s", "tagKey": SERVICE_TAG}]});
+    let template = json!({"selectors": [{"match": {SERVICE_TAG: "*"}}], "conf": conf});
+    let template = Arc::new(serde_json::from_value(template).unwrap());
+    let claims = Claims { templates: vec![("evil".into(), template); 16], ..Claims::default() };
+
+    let current = records.iter().map(|(name, vip)| (name.as_str(), vip));
+    let changes = Steps(2 * RETENTION_STEPS.0).run(|| changes(current, &claims, |_| true));
+    assert_eq!(changes.unwrap().deletes.len(), records.len());
+}
+
+#[test]
 fn zone_leaves_addresses_for_other_zones_in_all_meshes() {
     let mut claims = Claims::default();
     let mut records = fill(&mut claims, &["a", "b", "c", "d"].map(|mesh| (mesh, Some("evil"))));

@@ -199,11 +199,25 @@ impl VirtualOutbound {
         services.map(|service| if service.is_none_or(|name| name == "*") { 16 } else { 1 }).sum()
     }
 
+    /// Returns whether it selects an instance of `service` that has suitable tags.
+    pub fn may_select(&self, service: &str) -> bool {
+        higuma_meter::charge(self.selectors.len());
+        let mut names = self.selectors.iter().map(|selector| selector.tags.get(SERVICE_TAG));
+        names.any(|name| name.is_none_or(|name| name == service || name == "*"))
+    }
+
+    /// Returns whether a selector has the name of `service`, as opposed to a wildcard.
+    pub fn names_service(&self, service: &str) -> bool {
+        let mut names = self.selectors.iter().filter_map(|selector| selector.tags.get(SERVICE_TAG));
+        names.any(|name| name == service)
+    }
+
     /// Returns the host name, port and subset for an inbound with `tags`. Returns `None` if it is not
     /// selected, lacks a parameter, or has values that yield no valid name and port.
     pub fn apply(&self, tags: &Tags) -> Option<(String, u16, Tags)> {
         self.selectors.iter().find(|selector| selector.matches(tags))?;
         let parameters = self.conf.parameters.iter();
+        higuma_meter::charge(parameters.len() * higuma_meter::STEPS_PER_VALUE);
         let subset = parameters.map(|p| Some((p.tag().to_owned(), tags.get(p.tag())?.clone())));
         let subset: Tags = subset.collect::<Option<_>>()?;
         let value_of = |parameter: &Parameter| subset.get(parameter.tag()).map(String::as_str);
@@ -215,14 +229,16 @@ impl VirtualOutbound {
 
     /// Returns whether an instance of `service` could get the host name, with suitable tags.
     pub fn may_generate(&self, service: &str, name: &str) -> bool {
-        let mut selected = self.selectors.iter().map(|selector| selector.tags.get(SERVICE_TAG));
+        if !self.may_select(service) {
+            return false;
+        }
+
         let value_of = |p: &Parameter| Some(if p.tag() == SERVICE_TAG { service } else { "*" });
         let pattern = self.render(&self.conf.host, value_of).unwrap_or_default().to_lowercase();
-        let matches = match (pattern.split_once('*'), pattern.rsplit_once('*')) {
+        match (pattern.split_once('*'), pattern.rsplit_once('*')) {
             (Some((start, _)), Some((_, end))) => name.starts_with(start) && name.ends_with(end),
             _ => name == pattern,
-        };
-        matches && selected.any(|tag| tag.is_none_or(|tag| tag == service || tag == "*"))
+        }
     }
 
     fn render<'a>(

@@ -2,6 +2,9 @@
 
 use crate::violation::excerpt;
 
+/// How much text is parsed or copied in one [step](higuma_meter::charge).
+const BYTES_PER_STEP: usize = 8;
+
 /// A value that a template refers to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Variable<'a> {
@@ -17,8 +20,10 @@ pub(crate) fn render<'a>(
     template: &str,
     value_of: impl Fn(Variable<'_>) -> Option<&'a str>,
 ) -> Result<String, String> {
+    higuma_meter::charge(template.len() / BYTES_PER_STEP);
     let (mut text, mut rest) = (String::new(), template);
     while let Some((literal, after)) = rest.split_once("{{") {
+        higuma_meter::checkpoint();
         let (action, after) = after.split_once("}}").ok_or("has {{ without a closing }}")?;
         let (trims_before, trims_after) = (action.strip_prefix("- "), action.ends_with(" -"));
         text.push_str(if trims_before.is_some() { literal.trim_end() } else { literal });
@@ -30,6 +35,7 @@ pub(crate) fn render<'a>(
             Variable::Label(key) => format!("refers to the missing label {}", excerpt(key)),
         })?);
     }
+    higuma_meter::charge(text.len() / BYTES_PER_STEP);
     Ok(text + rest)
 }
 

@@ -5,6 +5,7 @@ use std::iter::repeat;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use higuma_meter::Steps;
 use higuma_model::spec::Tags;
 use higuma_model::{Key, vip};
 use higuma_policy::services::{HostnameGenerator, ServiceId, ServiceMeta};
@@ -19,8 +20,10 @@ const MAX_HOSTS: usize = 256;
 /// A service can always have this many. Those of a mesh share as many more as the zone has VIPs.
 const GUARANTEED_HOSTS: usize = 16;
 const MAX_EXTRA_HOSTS: usize = vip::MAX_VIPS;
-/// How many tag sets are rendered for each host that a service can have. Many can yield the same.
-const RENDERINGS_PER_HOST: usize = 64;
+/// The work that VirtualOutbounds may spend on a service grows with the sum of its tag sets and of those that name it,
+/// not with their product. A typical name takes 100 steps.
+const STEPS_PER_TAG_SET: usize = 4_000;
+const STEPS_PER_OUTBOUND: usize = 10_000;
 
 /// A host name and port that lead to a subset of a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -165,16 +168,7 @@ impl World {
                 tags: Tags::new(),
             }));
 
-            let found = mesh.virtual_outbounds.values().flat_map(|outbound| {
-                let external = service.facts.externals.iter().map(|external| &external.tags);
-                service.all_tag_sets().chain(external).filter_map(|tags| outbound.apply(tags))
-            });
-            for (name, port, tags) in found.take(limit * RENDERINGS_PER_HOST) {
-                hosts.insert(Host { name: name.into(), port, tags });
-                if hosts.len() > limit {
-                    hosts.pop_last();
-                }
-            }
+            add_virtual_hosts(mesh, service, limit, &mut hosts);
         }
         let mut hosts: Vec<_> = hosts.into_iter().take(limit).collect();
         // Of several subsets for one address, the one with the most tags is used.
@@ -193,6 +187,37 @@ impl World {
         before.difference(&after).for_each(|claim| drop(self.host_claims.remove(claim)));
         self.host_claims.extend(after.difference(&before).cloned());
     }
+}
+
+/// Adds what the mesh's VirtualOutbounds yield for a service until its steps run out, and keeps the first `limit` hosts.
+fn add_virtual_hosts(
+    mesh: &MeshWorld,
+    service: &Service,
+    limit: usize,
+    hosts: &mut BTreeSet<Host>,
+) {
+    let outbounds = &mesh.virtual_outbounds;
+    if outbounds.is_empty() {
+        return;
+    }
+
+    let external = service.facts.externals.iter().map(|external| &external.tags);
+    let tag_sets = Vec::from_iter(service.all_tag_sets().chain(external));
+    let named = outbounds.values().filter(|outbound| outbound.names_service(&service.name));
+    let steps = tag_sets.len() * STEPS_PER_TAG_SET + named.count() * STEPS_PER_OUTBOUND;
+    // The quota of VirtualOutbounds can be raised, and those of other services must not use these up.
+    let candidates =
+        Vec::from_iter(outbounds.values().filter(|outbound| outbound.may_select(&service.name)));
+    Steps(steps as u64).run(|| {
+        for outbound in candidates {
+            for (name, port, tags) in tag_sets.iter().filter_map(|tags| outbound.apply(tags)) {
+                hosts.insert(Host { name: name.into(), port, tags });
+                if hosts.len() > limit {
+                    hosts.pop_last();
+                }
+            }
+        }
+    });
 }
 
 fn claims(service: &Service) -> impl Iterator<Item = HostClaim> {

@@ -200,6 +200,31 @@ fn namespace_pays_for_the_pods_of_its_headless_services() {
 }
 
 #[test]
+fn host_name_templates_are_not_multiplied_by_tag_sets() {
+    let steps = |outbounds: usize| {
+        let pods = (1..500).map(|number| {
+            let mut pod = pod(number);
+            pod["networking"]["inbound"][0]["tags"]["id"] = json!(format!("{number:0>60}"));
+            pod
+        });
+        // The labels of these names are too long.
+        let parameters = json!([{"name": "id"}, {"name": "s", "tagKey": "kuma.io/service"}]);
+        let outbounds = (0..outbounds).map(|number| {
+            json!({
+                "type": "VirtualOutbound", "mesh": "default", "name": format!("v{number}"),
+                "selectors": [{"match": {"kuma.io/service": SERVICE}}],
+                "conf": {"host": "{{.id}}".repeat(8), "port": "80", "parameters": parameters},
+            })
+        });
+
+        let mut remaining = Steps(1 << 40);
+        remaining.run(|| world(pods.chain(outbounds))).unwrap();
+        (1 << 40) - remaining.0
+    };
+    assert!(steps(256) < 3 * steps(32));
+}
+
+#[test]
 fn headless_service_does_not_evaluate_skipped_policies() {
     let service = json!({"type": "ClusterService", "name": "api.evil", "ports": [{"port": 80, "service": SERVICE}]});
     let connect_timeout = |policies: usize| {

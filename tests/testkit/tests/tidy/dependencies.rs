@@ -13,7 +13,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("gui", &[]),
     ("meter", &[]),
     ("policy", &["meter"]),
-    ("model", &["policy"]),
+    ("model", &["meter", "policy"]),
     ("files", &[]),
     ("resolver", &[]),
     ("store", &["model", "files", "resolver"]),

@@ -265,7 +265,14 @@ async fn check_injection(cluster: &Cluster) -> Result<()> {
     // The probe fails when the application does, although Envoy accepts all connections.
     let pod_ip =
         cluster.run("kubectl -n shop get pods -l app=api -o jsonpath={..status.podIP}").await?;
-    let probes = format!("for i in 0 1 2; do wget -qO- {pod_ip}:9001/probes/$i || exit; done");
+    let paths =
+        cluster.run("kubectl -n shop get pods -l app=api -o jsonpath={..httpGet.path}").await?;
+    let first = paths.split_whitespace().find_map(|path| path.strip_prefix("/probes/0-"));
+    let secret = first.context("no probe was rewritten")?;
+    let url = format!("{pod_ip}:9001/probes");
+    let probes = format!(
+        "for i in 0 1 2; do wget -qO- {url}/$i-{secret} || exit; done; ! wget -qO- {url}/0"
+    );
     cluster.on_node(&format!("alias wget='busybox wget'\n{probes}")).await?;
     let absent = json!({"spec": {"containers": [{"name": "a", "image": IMAGE,
         "readinessProbe": {"tcpSocket": {"port": 81}, "periodSeconds": 1}}]}});
