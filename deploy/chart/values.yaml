@@ -84,5 +84,7 @@ egress:
   enabled: false
   replicas: 2
   drainSeconds: 30
+  # Close the connections of denied HTTP callers instead of answering 403.
+  closeDeniedConnections: false
   resources:
     requests: {cpu: 50m, memory: 64Mi}

@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use clap::Args;
+use higuma_model::{Document, Rejection};
 use higuma_model::{Loopback, QuotaSetting, Quotas, Role};
 use higuma_serve::flags::{RestFlags, SecretsFlags, TlsFlags, byte_size, plaintext_ip};
 use higuma_store::Timers;
 use higuma_tokens::OfflineKeys;
+use serde_json::json;
 
 use crate::replica::authn::DataplaneAuth;
 use crate::replica::peers::PARTITIONED_AFTER;
@@ -80,6 +82,7 @@ pub struct RunArgs {
         long,
         env = "HIGUMA_DNS_TRUSTED_MESHES",
         value_name = "MESH,…",
+        value_parser = mesh_name,
         value_delimiter = ',',
         hide_short_help = true
     )]
@@ -207,6 +210,13 @@ Examples:
   # Run a standalone zone
   higuma remote run --zone solo --data-dir /var/lib/higuma --bind 10.1.0.1 \\
     --tls-ca ca.pem --tls-cert solo.pem --tls-key solo.key";
+
+fn mesh_name(name: &str) -> Result<String, Rejection> {
+    let mesh =
+        Document::parse(json!({"type": "Mesh", "name": name})).map_err(Rejection::Invalid)?;
+    higuma_model::check(&mesh, true).map_err(Rejection::Invalid)?;
+    Ok(mesh.name)
+}
 
 impl RunArgs {
     pub(crate) fn quotas(&self) -> Arc<Quotas> {

@@ -16,6 +16,7 @@ macro_rules! schemas {
 pub mod check;
 pub mod cluster;
 pub mod diagnose;
+pub mod enforcement;
 pub mod history;
 pub mod insight;
 pub mod local_admin;

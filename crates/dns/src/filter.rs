@@ -18,6 +18,7 @@ use hickory_proto::op::{Message, Metadata, ResponseCode};
 use hickory_proto::rr::{RData, Record, RecordType};
 use higuma_model::capability::is_local_address;
 use higuma_model::hostname::{FilteredName, MAX_FILTERED_ADDRESSES};
+use higuma_model::vip;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -41,6 +42,8 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 const MAX_CONNECTIONS: usize = 128;
 /// The unanswered queries of all connections: as many as there are message IDs.
 const MAX_QUERIES: usize = 1 << 16;
+/// Each connection can have this many, even if others have taken all the rest.
+const GUARANTEED_QUERIES: usize = 256;
 const MAX_QUERY_BYTES: usize = 1232;
 /// Envoy refreshes names at its own interval.
 const TTL_S: u32 = 5;
@@ -67,7 +70,7 @@ struct Slot {
 /// A response that has not been sent yet.
 struct Response {
     message: Message,
-    _permit: OwnedSemaphorePermit,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 type Answer = Result<Vec<IpAddr>, ResponseCode>;
@@ -169,7 +172,11 @@ impl FilteringResolver {
                     let Some(message) = message else { return Ok(()) };
                     // The other queries on this connection may belong to other meshes.
                     let Ok(query) = Message::from_vec(&message?) else { continue };
-                    let Ok(permit) = self.unanswered.clone().try_acquire_owned() else { continue };
+                    let permit = self.unanswered.clone().try_acquire_owned().ok();
+                    if permit.is_none() && queries.len() >= GUARANTEED_QUERIES {
+                        continue;
+                    }
+
                     let resolver = self.clone();
                     queries.spawn(async move {
                         Response { message: resolver.respond(query).await, _permit: permit }
@@ -213,7 +220,7 @@ impl FilteringResolver {
                 continue;
             }
             if let Some(FilteredName { host, .. }) = filtered
-                && is_local_address(ip)
+                && leads_to_this_host(host, ip)
             {
                 (self.on_filtered)(host, ip);
                 continue;
@@ -311,6 +318,11 @@ impl FilteringResolver {
     }
 }
 
+/// An outside name that resolves to its own VIP would make Envoy call itself until it has no files left.
+fn leads_to_this_host(name: &str, ip: IpAddr) -> bool {
+    is_local_address(ip) || vip::is_in_range(ip) && !vip::is_mesh_name(name)
+}
+
 /// Envoy drops the addresses of a name that does not exist, and keeps them on any other failure. The
 /// standard library gives only the text of the error, which these are in glibc and musl.
 fn response_code(error: &io::Error) -> ResponseCode {
@@ -389,6 +401,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn answers_while_other_connections_hold_all_shared_queries() {
+        let resolver = FilteringResolver::new(|_, _| {});
+        resolver.unanswered.forget_permits(MAX_QUERIES);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut server = JoinSet::new();
+        server.spawn(resolver.serve(listener));
+
+        tcp::send(&mut stream, &query("192.0.2.1").to_vec().unwrap()).await.unwrap();
+        let response = timeout(Duration::from_secs(60), tcp::receive(&mut stream)).await.unwrap();
+        assert_eq!(Message::from_vec(&response.unwrap()).unwrap().answers.len(), 1);
+    }
+
+    #[tokio::test]
     async fn answer_that_came_too_late_serves_the_next_query() {
         const NAME: &str = "192.0.2.1";
         let resolver = FilteringResolver::new(|_, _| {});
@@ -408,7 +434,7 @@ mod tests {
     #[tokio::test]
     async fn omits_local_addresses_of_filtered_names() {
         assert_eq!(addresses("localhost.").await, ["127.0.0.1"]);
-        for name in ["localhost", "127.1", "2130706433", "0251.0376.0251.0376"] {
+        for name in ["localhost", "127.1", "2130706433", "0251.0376.0251.0376", "240.1.2.3"] {
             let filtered = filtered_name(name, "default");
             assert_eq!(addresses(&filtered).await, [""; 0], "{name}");
         }

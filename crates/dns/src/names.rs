@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 
-use higuma_model::spec::Vip;
-use higuma_model::{Kind, Snapshot, vip};
+use higuma_model::spec::{ExternalService, Mesh, Vip};
+use higuma_model::{Key, Kind, Snapshot, vip};
 
 /// The host names of a zone's services, in lower case and without the trailing dot.
 ///
@@ -23,11 +23,13 @@ impl NameTable {
     ///
     /// A zone cannot tell which mesh a query comes from, so only `trusted_meshes` can define names in other domains.
     pub fn from_snapshot(snapshot: &Snapshot, trusted_meshes: &[String]) -> Self {
+        let servers = direct_servers(snapshot, trusted_meshes);
         let names = snapshot.of_kind(Kind::Vip).filter_map(|resource| {
             let name = resource.key.name();
             let record = resource.decode::<Vip>().ok()?;
             let is_trusted = trusted_meshes.iter().any(|mesh| record.services.contains_key(mesh));
-            (is_trusted || vip::is_mesh_name(name)).then_some((name, record.address))
+            let is_served = vip::is_mesh_name(name) || is_trusted && !servers.contains(name);
+            is_served.then_some((name, record.address))
         });
         Self::from_addresses(names)
     }
@@ -77,6 +79,32 @@ impl NameTable {
     pub fn is_empty(&self) -> bool {
         self.addresses.is_empty()
     }
+}
+
+/// Returns the names of the external servers that the sidecars of `meshes` connect to without an egress. Envoy uses
+/// the same name server as its application, and needs their real addresses.
+fn direct_servers(snapshot: &Snapshot, meshes: &[String]) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for mesh in meshes {
+        let spec =
+            snapshot.get(&Key::mesh_resource(mesh)).and_then(|mesh| mesh.decode::<Mesh>().ok());
+        if spec.is_some_and(|spec| spec.uses_egress()) {
+            continue;
+        }
+
+        let services =
+            snapshot.of_kind(Kind::ExternalService).filter(|service| service.key.mesh() == mesh);
+        for service in services.filter_map(|service| service.decode::<ExternalService>().ok()) {
+            names.extend(
+                service
+                    .servers()
+                    .endpoints
+                    .iter()
+                    .map(|server| server.address.to_ascii_lowercase()),
+            );
+        }
+    }
+    names
 }
 
 fn reverse(name: &str) -> String {

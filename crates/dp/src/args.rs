@@ -145,6 +145,12 @@ pub struct ProxyArgs {
     #[arg(long, env = "HIGUMA_CAPABILITIES", value_name = "LIST", default_value = "files,code",
         value_parser = crate::host::parse_capabilities, hide_short_help = true)]
     pub capabilities: Capabilities,
+    /// Close the connections of denied HTTP callers instead of answering 403.
+    ///
+    /// Their requests then cannot take Envoy's memory. Their own proxies answer 503, and any change
+    /// of permissions drains the connections of all callers.
+    #[arg(long, env = "HIGUMA_CLOSE_DENIED_CONNECTIONS", hide_short_help = true)]
+    pub close_denied_connections: bool,
 
     /// Number of Envoy worker threads
     #[arg(long, env = "HIGUMA_CONCURRENCY", value_name = "N", default_value_t = 2,

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use higuma_api::enforcement::Enforcement;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -48,6 +49,7 @@ pub struct StartOptions<'a> {
     pub bootstrap: &'a Value,
     pub admin: &'a AdminAddress,
     pub concurrency: u32,
+    pub enforcement: Enforcement,
     pub drain_time: Duration,
     /// The value of Envoy's `--log-level`.
     pub log_level: &'a str,
@@ -114,11 +116,12 @@ impl Envoy {
     pub fn start(options: StartOptions<'_>) -> Result<Self, StartError> {
         let (dir, config) = write_bootstrap(&options)?;
         let admin = Admin::new(options.admin).map_err(StartError::Admin)?;
+        let overlay = tuning::overlay(tuning::kernel_caps_rto(), options.enforcement);
         let mut command = Command::from(options.launcher.command(&options.binary.path));
         command
             .arg("--config-path")
             .arg(&config)
-            .args(["--config-yaml", &tuning::overlay(tuning::kernel_caps_rto()).to_string()])
+            .args(["--config-yaml", &overlay.to_string()])
             // Avoids shared memory and socket conflicts between Envoys on one host.
             .arg("--disable-hot-restart")
             .args(["--concurrency", &options.concurrency.to_string()])

@@ -165,6 +165,8 @@ impl KubeletArgs {
             drains: Semaphore::new(MAX_DRAINS),
             poller: Mutex::new(()),
         };
+        let probe_paths =
+            Vec::from_iter(kubelet.probes.iter().map(|probe| format!("/probes/{}", probe.id)));
         let routes = Router::new()
             .route("/probes/{id}", get(probe))
             .route("/started", get(started))
@@ -178,7 +180,7 @@ impl KubeletArgs {
                 .max_connections(MAX_CONNECTIONS)
                 .max_streams(MAX_STREAMS)
                 .small_buffers()
-                .turns_by_address(),
+                .turns_except_for(&probe_paths),
         ))
     }
 }

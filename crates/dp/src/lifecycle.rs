@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
+use higuma_api::enforcement::Enforcement;
 use higuma_model::Kind;
 use higuma_serve::{HttpServer, Metrics, Readiness, Tasks, diagnostics, listen};
 use serde_json::Value;
@@ -257,6 +258,24 @@ impl Proxy {
         result
     }
 
+    fn enforcement(&self) -> anyhow::Result<Enforcement> {
+        if self.args.close_denied_connections {
+            anyhow::ensure!(
+                self.binary.checks_handshakes,
+                "--close-denied-connections needs Envoy 1.40 or later"
+            );
+            return Ok(Enforcement::Connection);
+        }
+        if self.binary.checks_handshakes {
+            return Ok(Enforcement::Handshake);
+        }
+
+        tracing::warn!(
+            "denied TCP callers can connect to their servers: upgrade Envoy to 1.40 or later"
+        );
+        Ok(Enforcement::FirstByte)
+    }
+
     async fn supervise(
         &self,
         ports: &Ports,
@@ -275,6 +294,7 @@ impl Proxy {
             bootstrap,
             admin: &self.agent.admin,
             concurrency: self.args.concurrency,
+            enforcement: self.enforcement()?,
             drain_time: self.args.drain_time,
             log_level: &self.args.envoy_log_level,
             work_dir: self.args.work_dir.as_deref(),

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use crate::spec::{Dataplane, ZoneEgress, ZoneIngress};
 use crate::violation::path;
-use crate::{Kind, Spec};
+use crate::{Kind, Spec, vip};
 
 /// The policy for advertising loopback addresses. They work only if all proxies and control planes
 /// share one host.
@@ -22,6 +22,9 @@ pub fn advertise_error(ip: IpAddr, loopback: Loopback) -> Option<&'static str> {
     }
     if ip.is_multicast() || matches!(ip, IpAddr::V4(ip) if ip.is_broadcast()) {
         return Some("must be a unicast address");
+    }
+    if vip::is_in_range(ip) {
+        return Some("must not be in 240.0.0.0/4, where callers would reach their own proxy");
     }
     let link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
@@ -93,6 +96,8 @@ mod tests {
             case("169.254.169.254", false, false),
             case("fe80::1", false, false),
             case("224.0.0.1", false, false),
+            case("240.1.2.3", false, false),
+            case("::ffff:254.1.2.3", false, false),
             case("ff02::1", false, false),
             case("255.255.255.255", false, false),
         ] {

@@ -10,7 +10,7 @@
 //! records, `dns` resolves them and `xds` creates their listeners.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use higuma_meter::Steps;
@@ -56,6 +56,12 @@ const ADDRESS_COUNT: u64 = FIRST_OCTETS * (1 << 16) * LAST_OCTETS;
 pub fn is_mesh_name(name: &str) -> bool {
     let prefixes = [DOMAIN, GENERATED_DOMAIN].map(|domain| name.strip_suffix(domain));
     prefixes.into_iter().flatten().any(|prefix| prefix.is_empty() || prefix.ends_with('.'))
+}
+
+/// Returns whether `ip` is in the [`RANGE`] of VIPs.
+pub fn is_in_range(ip: IpAddr) -> bool {
+    let (first, _) = RANGE;
+    matches!(ip.to_canonical(), IpAddr::V4(ip) if ip >= first)
 }
 
 /// Returns the lowercase `<service>.mesh`, or `None` if that is not a valid DNS name.

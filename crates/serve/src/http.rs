@@ -214,8 +214,15 @@ impl HttpServer {
     /// Starts the connections and requests of a busy address one at a time, and runs the other tasks in between.
     /// For listeners that unauthenticated clients can reach.
     #[must_use]
-    pub fn turns_by_address(mut self) -> Self {
-        self.queues = Some(AddressQueues::new());
+    pub fn turns_by_address(self) -> Self {
+        self.turns_except_for(&[])
+    }
+
+    /// Like [`turns_by_address`](Self::turns_by_address), but exempts a plaintext connection that starts with a GET of one
+    /// of the `secret_paths`. Its client can then share an address with a flood.
+    #[must_use]
+    pub fn turns_except_for(mut self, secret_paths: &[String]) -> Self {
+        self.queues = Some(AddressQueues::new(secret_paths));
         self
     }
 

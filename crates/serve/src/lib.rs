@@ -31,7 +31,7 @@ mod turns;
 
 pub use axum;
 
-pub use blocking::run_blocking;
+pub use blocking::{run_blocking, run_on_thread};
 pub use budget::{Budget, Permit};
 pub use coarse::coarse_deadline;
 pub use connections::Connections;

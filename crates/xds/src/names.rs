@@ -130,6 +130,28 @@ pub(crate) fn sni(mesh: &str, service: &str, tags: &Tags) -> String {
     format!("a{hash:016x}.{name}.{port}.{mesh}.{kind}")
 }
 
+/// The name of an egress's cluster for one of several MeshServices that have the same [`sni`] in different zones. The
+/// egress cannot change the SNI that their ingresses expect, so clients add the zone to their ALPN list instead.
+pub(crate) struct ZonalSni<'a> {
+    pub(crate) sni: &'a str,
+    pub(crate) zone: &'a str,
+}
+
+impl<'a> ZonalSni<'a> {
+    pub(crate) fn parse(cluster: &'a str) -> Option<Self> {
+        cluster.split_once(SEPARATOR).map(|(sni, zone)| Self { sni, zone })
+    }
+
+    pub(crate) fn cluster(&self) -> String {
+        format!("{}{SEPARATOR}{}", self.sni, self.zone)
+    }
+}
+
+/// Returns the ALPN protocol that selects a [`ZonalSni`].
+pub(crate) fn zone_alpn(zone: &str) -> String {
+    format!("zone={zone}")
+}
+
 /// Returns Kuma's names for a kind in SNIs and in statistics.
 fn abbreviations(kind: ServiceKind) -> [&'static str; 2] {
     match kind {
@@ -194,6 +216,10 @@ pub(crate) fn stat(name: &str) -> String {
 /// Returns the name of the cluster and the route table of an external service at an egress. No SNI of a
 /// passthrough route ends like this, so a client cannot select the cluster directly.
 pub(crate) fn at_egress(sni: &str) -> String {
+    // The agent repeats the name in requests to Envoy's admin interface.
+    if sni.len() > MAX_SNI_BYTES {
+        return at_egress(&crate::config::digest(sni.as_bytes()));
+    }
     format!("external|{sni}|")
 }
 

@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use higuma_api::enforcement::Enforcement;
 use higuma_model::capability::is_local_host;
 use higuma_model::hostname::filtered_name;
 use higuma_model::{Capabilities, Capability, Key, Kind, Loopback};
@@ -33,6 +34,7 @@ pub struct Proxy {
     pub node_address: Option<IpAddr>,
     /// For an ingress or an egress, the connections that its limit of open files allows.
     pub max_connections: Option<u32>,
+    pub enforcement: Enforcement,
     pub patches: PatchStatus,
     pub rejected: RejectedServices,
     pub moves: ServiceMoves,
@@ -89,6 +91,7 @@ impl Proxy {
             system_roots: None,
             node_address: None,
             max_connections: None,
+            enforcement: Enforcement::Handshake,
             patches: PatchStatus::default(),
             rejected: RejectedServices::default(),
             moves: ServiceMoves::default(),

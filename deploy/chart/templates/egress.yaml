@@ -58,6 +58,9 @@ spec:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: HIGUMA_DATAPLANE_VAR, value: "POD_NAME,POD_IP"}
+            {{- if .Values.egress.closeDeniedConnections }}
+            - {name: HIGUMA_CLOSE_DENIED_CONNECTIONS, value: "true"}
+            {{- end }}
             - {name: HIGUMA_CP, value: "higuma-control-plane.{{ .Release.Namespace }}.svc:5678"}
             - {name: HIGUMA_EGRESS_FILE, value: /run/higuma/egress.yaml}
             - {name: HIGUMA_TLS_CA, value: /run/higuma/ca.pem}

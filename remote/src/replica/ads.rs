@@ -75,12 +75,7 @@ fn responses(
         zone.limits.throttle.run(payer, open).await
     }));
     let responses = opening.flat_map(move |opened| match opened {
-        // Boxed, because the future would otherwise hold two copies.
-        Ok(proxy) => stream::unfold(Box::new(proxy), |mut proxy| async move {
-            let response = proxy.next().await?;
-            Some((response, proxy))
-        })
-        .boxed(),
+        Ok(proxy) => proxy.into_responses().boxed(),
         Err(status) => {
             if status.code() == Code::ResourceExhausted {
                 metrics.stream_rejected();

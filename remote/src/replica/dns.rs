@@ -89,5 +89,5 @@ async fn update_table(
 
 /// Returns whether a change affects the name table. Proxies change far more often than names.
 fn affects_names(delta: &Delta) -> bool {
-    delta.keys().any(|key| key.kind() == Kind::Vip)
+    delta.keys().any(|key| matches!(key.kind(), Kind::Vip | Kind::Mesh | Kind::ExternalService))
 }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use envoy_types::pb::envoy::config::core::v3::Node;
 use envoy_types::pb::google::protobuf::value::Kind as ValueKind;
+use higuma_api::enforcement::{ENFORCEMENT_KEY, Enforcement};
 use higuma_model::{
     Admission, Capabilities, Document, Key, Principal, QuotaExceeded, Rejection, RequestId,
     UniqueKeys, labels,
@@ -137,8 +138,10 @@ pub(super) fn describe(node: &Node, key: Key, zone: &Zone) -> Proxy {
         }
         None => HostPolicy::UNRESTRICTED,
     };
+    let enforcement = metadata_str(node, ENFORCEMENT_KEY).and_then(Enforcement::from_name);
     Proxy {
         host,
+        enforcement: enforcement.unwrap_or(Enforcement::FirstByte),
         bind_outbounds,
         metrics,
         forwards_logs,

@@ -12,8 +12,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use higuma_model::{Check, Draft, Key, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Operation, Spec};
-use higuma_store::WriteError;
+use higuma_model::{
+    ApplyRejection, Check, Draft, Key, Kind, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Operation,
+    Snapshot, Spec,
+};
+use higuma_store::{Consistency, WriteError};
 use higuma_tokens::TokenError;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -149,13 +152,15 @@ impl LeadershipWatch {
 
 /// Writes operations in as few transactions as possible, and returns the last version. Each
 /// transaction must fit in one KDS batch, which is smaller than a log entry. An oversized operation
-/// is skipped, so that it does not block other proxies.
+/// is skipped, so that it does not block other proxies. So is a proxy that another replica has written meanwhile,
+/// whose conflict is returned after the rest is written.
 async fn write(
     zone: &Zone,
     checks: &[Check],
     operations: Vec<Operation>,
 ) -> Result<Option<u64>, WriteError> {
     let mut version = None;
+    let mut conflict = None;
     let mut batches = vec![operations];
     while let Some(mut batch) = batches.pop() {
         if batch.is_empty() {
@@ -182,10 +187,47 @@ async fn write(
                 tracing::error!(operation = key, %error, "skipped oversized registration; reduce \
                     the size of its document");
             }
+            Err(error @ WriteError::Rejected(ApplyRejection::Stale { .. })) => {
+                let Ok(latest) = zone.store.read(Consistency::Linearizable).await else {
+                    return Err(error);
+                };
+                let outdated = outdated_proxies(&batch_checks(checks, &batch), &latest);
+                let is_outdated = |operation: &Operation| {
+                    key(operation).and_then(proxy_of).is_some_and(|proxy| outdated.contains(&proxy))
+                };
+                if !batch.iter().any(is_outdated) {
+                    return Err(error);
+                }
+
+                batches.push(batch);
+                for remaining in &mut batches {
+                    remaining.retain(|operation| !is_outdated(operation));
+                }
+                conflict = Some(error);
+            }
             Err(error) => return Err(error),
         }
     }
-    Ok(version)
+    conflict.map_or(Ok(version), Err)
+}
+
+/// Returns the proxies whose `checks` fail in the `latest` state.
+fn outdated_proxies(checks: &[Check], latest: &Snapshot) -> BTreeSet<Key> {
+    let version = |key| latest.get(key).map(|stored| stored.modified_at);
+    let failing = checks.iter().filter_map(|check| match check {
+        Check::Absent(key) if version(key).is_some() => Some(key),
+        Check::Unchanged { key, modified_at } if version(key) != Some(*modified_at) => Some(key),
+        _ => None,
+    });
+    failing.filter_map(proxy_of).collect()
+}
+
+/// Returns the proxy whose registration includes a resource.
+fn proxy_of(key: &Key) -> Option<Key> {
+    match key.kind() {
+        Kind::DataplaneInsight => Some(Key::new(Kind::Dataplane, key.mesh(), key.name())),
+        _ => plan::proxy_of(key),
+    }
 }
 
 /// Returns the checks that apply to one batch. Checks on keys that an earlier batch wrote would

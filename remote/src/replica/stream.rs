@@ -15,11 +15,12 @@ use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
 use futures::future::OptionFuture;
+use futures::stream::{self, Stream};
 use higuma_api::progress::Laggard;
 use higuma_kds::inbox::Skipped;
 use higuma_meter::Limits;
 use higuma_model::{Key, Kind, Rejection};
-use higuma_serve::run_blocking;
+use higuma_serve::{run_blocking, run_on_thread};
 use higuma_xds::{
     Dependencies, Footprint, PlanState, Proxy, ProxyKind, Session, Versions, unwritable_log,
 };
@@ -33,7 +34,7 @@ use crate::replica::connected::{ConnectedProxy, ConnectionGuard, RegisterError};
 use crate::replica::credential::Credential;
 use crate::replica::fanout::{Interest, Mailbox, Work, interest};
 use crate::replica::handshake::{MAX_LOG_PATH_BYTES, admit, describe, parse_node};
-use crate::replica::limits::{Job, Requests};
+use crate::replica::limits::{Job, Requests, Turn};
 use crate::replica::pods;
 use crate::replica::verified::{VerifiedProxy, VerifyError};
 use crate::view::View;
@@ -65,6 +66,13 @@ enum Registration {
     Registered,
     /// The proxy is leaving or was deleted.
     Removed,
+}
+
+/// What a stream does next.
+enum Step {
+    Respond(DeltaDiscoveryResponse),
+    Plan(Arc<Turn>),
+    Close,
 }
 
 /// A stream whose proxy is registered.
@@ -208,14 +216,35 @@ impl ProxyStream {
         Ok(stream)
     }
 
-    /// Returns the next response. An error closes the stream.
-    pub(crate) async fn next(&mut self) -> Option<Result<DeltaDiscoveryResponse, Status>> {
+    /// Returns the responses. An error closes the stream.
+    pub(crate) fn into_responses(
+        self,
+    ) -> impl Stream<Item = Result<DeltaDiscoveryResponse, Status>> {
+        // Boxed, because the future would otherwise hold two copies.
+        stream::try_unfold(Box::new(self), async |mut stream| {
+            loop {
+                match stream.next_step().await? {
+                    Step::Respond(response) => return Ok(Some((response, stream))),
+                    Step::Close => return Ok(None),
+                    Step::Plan(turn) => {
+                        // The connection runs in this task. If it answered no pings, the agent would reconnect
+                        // during every slow plan and never receive one.
+                        let plan = move || stream.run_plan(&turn).map(|()| stream);
+                        stream = run_on_thread(plan).await?;
+                    }
+                }
+            }
+        })
+    }
+
+    /// Handles requests, changes and timers until there is a step to take.
+    async fn next_step(&mut self) -> Result<Step, Status> {
         loop {
             if let Some(response) = self.out.pop_front() {
                 self.zone.metrics.sent(&response.type_url);
                 self.agent.on_response();
                 self.pace_after_response();
-                return Some(Ok(response));
+                return Ok(Step::Respond(response));
             }
 
             let urgent_timer =
@@ -223,22 +252,17 @@ impl ProxyStream {
             let deferral_timer = OptionFuture::from(self.deferral().map(tokio::time::sleep));
             tokio::select! {
                 () = self.zone.stop.cancelled() => {
-                    return Some(Err(shutting_down()));
+                    return Err(shutting_down());
                 }
-                () = self.zone.wait_partitioned() => return Some(Err(Status::unavailable(PARTITIONED))),
-                request = self.inbound.message() => match request {
-                    Ok(Some(request)) => {
-                        if let Err(status) = self.handle_request_fairly(request).await {
-                            return Some(Err(status));
-                        }
-                    }
-                    Ok(None) => return None,
-                    Err(status) => return Some(Err(status)),
+                () = self.zone.wait_partitioned() => return Err(Status::unavailable(PARTITIONED)),
+                request = self.inbound.message() => match request? {
+                    Some(request) => self.handle_request_fairly(request).await?,
+                    None => return Ok(Step::Close),
                 },
                 work = self.mailbox.next() => {
                     // Revoking a token triggers a replan of every proxy that could hold it.
-                    if work.plan && let Err(status) = self.reauthenticate() {
-                        return Some(Err(status));
+                    if work.plan {
+                        self.reauthenticate()?;
                     }
                     self.handle_work(&work).await;
                     // Constant changes must not starve the connection, which runs in this task.
@@ -246,27 +270,17 @@ impl ProxyStream {
                         tokio::task::yield_now().await;
                     }
                 }
-                turn = quota::next_turn(&mut self.queued) => {
-                    if let Err(status) = self.run_plan(&turn) {
-                        return Some(Err(status));
-                    }
-                }
+                turn = quota::next_turn(&mut self.queued) => return Ok(Step::Plan(turn)),
                 Some(()) = urgent_timer => self.send_urgent_updates().await,
                 Some(()) = deferral_timer => self.request_plan(),
-                query = self.agent.next_query() => return Some(Ok(query)),
+                query = self.agent.next_query() => return Ok(Step::Respond(query)),
                 _ = self.credential_timer.tick() => {
-                    if let Err(status) = self.reauthenticate() {
-                        return Some(Err(status));
-                    }
+                    self.reauthenticate()?;
                     // A superseded stream gets no plans, which would notice that its pod is gone.
-                    if !self.connection.is_current()
-                        && let Err(status) = run_blocking(|| pods::check_current(&self.zone, self.verified.principal()))
-                    {
-                        return Some(Err(status));
+                    if !self.connection.is_current() {
+                        run_blocking(|| pods::check_current(&self.zone, self.verified.principal()))?;
                     }
-                    if let Err(status) = self.renew() {
-                        return Some(Err(status));
-                    }
+                    self.renew()?;
                     if !self.session.is_current() {
                         self.unconfirmed_ticks += 1;
                         self.record_acks();

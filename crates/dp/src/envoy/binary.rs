@@ -12,6 +12,8 @@ use tokio::time::timeout;
 
 /// The oldest Envoy that sends the body of an HTTP health check, which gRPC checks rely on.
 const MIN_VERSION: (u32, u32) = (1, 36);
+/// The oldest Envoy that is known to select a TCP proxy's cluster after the TLS handshake.
+const HANDSHAKE_VERSION: (u32, u32) = (1, 40);
 /// Install location of `make install`, relative to the prefix that contains `bin/higuma`.
 const BUNDLED_PATH: &str = "libexec/higuma/envoy";
 /// Install location of `make setup`, relative to the working directory.
@@ -33,6 +35,8 @@ pub struct Version {
 pub struct Binary {
     pub path: PathBuf,
     pub version: Version,
+    /// Whether it can check permissions at the TLS handshake.
+    pub checks_handshakes: bool,
 }
 
 /// A failure to find a usable Envoy.
@@ -92,7 +96,7 @@ impl Binary {
         if major_minor < MIN_VERSION {
             return Err(BinaryError::TooOld { path, version: version.version });
         }
-        Ok(Self { path, version })
+        Ok(Self { path, version, checks_handshakes: major_minor >= HANDSHAKE_VERSION })
     }
 }
 

@@ -35,7 +35,10 @@ pub(super) fn is_call(line: &str) -> bool {
 /// Describes a failed call. Returns `None` if the response came from the application.
 pub(super) fn describe(line: &str) -> Option<String> {
     let call = Call::parse(line)?;
-    if call.details.contains("rbac_access_denied") {
+    // A TCP client that is denied at its handshake gets no cluster.
+    let is_denied_early =
+        !call.is_outbound && call.flags == "NC" && !call.details.contains("cluster_not_found");
+    if is_denied_early || call.details.contains("rbac_access_denied") {
         let (peer, listener) = (service(call.peer)?, call.listener);
         return Some(format!(
             "call from {peer} to {listener} was denied: no MeshTrafficPermission or \

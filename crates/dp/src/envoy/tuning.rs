@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use higuma_api::enforcement::{ENFORCEMENT_KEY, Enforcement};
 use serde_json::{Value, json};
 
 const IPPROTO_TCP: u32 = 6;
@@ -18,16 +19,24 @@ pub(super) fn kernel_caps_rto() -> bool {
 }
 
 /// Returns the settings as a partial bootstrap, which Envoy merges into the main one.
-pub(super) fn overlay(caps_rto: bool) -> Value {
+pub(super) fn overlay(caps_rto: bool, enforcement: Enforcement) -> Value {
     // By default Envoy closes a connection, with all its streams, once half of 500 requests were cancelled early.
-    let runtime = json!({
+    let mut runtime = json!({
         "overload.premature_reset_total_stream_count": i32::MAX,
         // The default of 100 rejects ordinary expressions in routes. Admission limits their size.
         "re2.max_program_size.error_level": 100_000,
     });
+    if enforcement.checks_handshake() {
+        // A TCP proxy that awaits the handshake then selects its cluster afterwards.
+        runtime["envoy.reloadable_features.tcp_proxy_delay_route_selection"] = true.into();
+    }
+
     let layers =
         json!([{"name": "higuma", "staticLayer": runtime}, {"name": "admin", "adminLayer": {}}]);
-    let mut overlay = json!({"layeredRuntime": {"layers": layers}});
+    let mut overlay = json!({
+        "layeredRuntime": {"layers": layers},
+        "node": {"metadata": {ENFORCEMENT_KEY: enforcement.name()}},
+    });
     if caps_rto {
         let option = json!({"level": IPPROTO_TCP, "name": TCP_RTO_MAX_MS, "intValue": RTO_MAX_MS});
         overlay["clusterManager"] = json!({"upstreamBindConfig": {"socketOptions": [option]}});
@@ -42,7 +51,10 @@ mod tests {
     #[test]
     fn sets_socket_option_only_if_supported() {
         for caps_rto in [false, true] {
-            assert_eq!(overlay(caps_rto).to_string().contains("socketOptions"), caps_rto);
+            assert_eq!(
+                overlay(caps_rto, Enforcement::Handshake).to_string().contains("socketOptions"),
+                caps_rto
+            );
         }
     }
 }

@@ -65,6 +65,7 @@ pub(crate) fn start(
     drain_time: Duration,
 ) -> Envoy {
     let options = StartOptions {
+        enforcement: higuma_api::enforcement::Enforcement::Handshake,
         binary,
         launcher: &launcher(),
         bootstrap,

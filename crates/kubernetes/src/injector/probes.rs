@@ -2,6 +2,9 @@
 //! cannot reach an application under strict mTLS. The agent makes only the requests declared here.
 
 use anyhow::{Context as _, Result, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::hmac;
 use serde_json::{Value, json};
 
 use crate::api::{items, port, text};
@@ -13,8 +16,7 @@ const HOOK_TIMEOUT_SECONDS: u64 = 3600;
 /// The default of `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_SECONDS: u64 = 30;
 
-/// Each probe and hook repeats the secret, which should be a UUID.
-const MAX_SECRET_BYTES: usize = 64;
+const ID_BYTES: usize = 18;
 
 /// The places in a container that may hold a request to it.
 const HANDLERS: [&str; 5] = [
@@ -28,18 +30,17 @@ const HANDLERS: [&str; 5] = [
 /// Points the pod's probes and hooks at the agent, and returns the requests to make for them. With
 /// `waits_for_drain`, a server is not terminated until its callers have stopped sending requests, or
 /// half of its grace period has passed.
-/// The paths contain `secret`, by which the agent recognizes the kubelet.
+/// The agent recognizes the kubelet by the paths, which are derived from `secret`.
 ///
 /// # Errors
-/// Fails if a port is unknown or is the agent's own, or if the secret is too long.
+/// Fails if a port is unknown or is the agent's own.
 pub(super) fn rewrite(
     pod: &mut Value,
     agent_port: u16,
     waits_for_drain: bool,
     secret: &str,
 ) -> Result<Vec<Value>> {
-    ensure!(secret.len() <= MAX_SECRET_BYTES, "the review's uid exceeds {MAX_SECRET_BYTES} bytes");
-
+    let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
     let is_server = matches!(text(&pod["spec"]["restartPolicy"]), "" | "Always");
     let grace = pod["spec"]["terminationGracePeriodSeconds"].as_u64();
     let drain_seconds =
@@ -64,7 +65,7 @@ pub(super) fn rewrite(
                     request["port"] != agent_port,
                     "{pointer}: the sidecar needs port {agent_port}"
                 );
-                let id = format!("{}-{secret}", requests.len());
+                let id = request_id(&key, requests.len());
                 handler["httpGet"] = json!({"path": format!("/probes/{id}"), "port": agent_port});
                 request["id"] = id.into();
                 requests.push(request);
@@ -109,14 +110,8 @@ fn take_request(handler: &mut Value, ports: &[Value]) -> Result<Option<Value>> {
     })))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rejects_secret_that_would_inflate_the_hooks() {
-        let with_secret = |bytes| rewrite(&mut json!({}), PROBE_PORT, false, &"a".repeat(bytes));
-        assert!(with_secret(MAX_SECRET_BYTES).is_ok());
-        assert!(with_secret(MAX_SECRET_BYTES + 1).is_err());
-    }
+/// Events show the path of a probe that timed out, which must not reveal that of a hook.
+fn request_id(key: &hmac::Key, index: usize) -> String {
+    let tag = hmac::sign(key, &index.to_le_bytes());
+    URL_SAFE_NO_PAD.encode(&tag.as_ref()[..ID_BYTES])
 }

@@ -35,7 +35,7 @@ fn probes_go_through_the_agent_and_keep_their_settings() {
     let container = &pod["spec"]["containers"][0];
     assert_eq!(
         container["livenessProbe"],
-        json!({"httpGet": {"port": 9001, "path": "/probes/0-secret"}, "timeoutSeconds": 2})
+        json!({"httpGet": {"port": 9001, "path": "/probes/9RmYlo3pRX6yOCArMwNsTh7L"}, "timeoutSeconds": 2})
     );
     assert_eq!(container["lifecycle"], hook);
     assert!(pod["spec"]["initContainers"][1]["env"].to_string().contains("/$$(A)"));
@@ -79,7 +79,7 @@ fn hooks_cannot_be_called_by_guessing() {
     let (pod, _) = inject(&json!({}), &hooks).unwrap();
     let hooks = &pod["spec"]["containers"][0]["lifecycle"];
     let paths = ["postStart", "preStop"].map(|hook| &hooks[hook]["httpGet"]["path"]);
-    assert_eq!(paths, ["/probes/0-secret", "/probes/1-secret"]);
+    assert_eq!(paths, ["/probes/9RmYlo3pRX6yOCArMwNsTh7L", "/probes/SXEtehSxJQO2XIxLl_gnGLIt"]);
 }
 
 #[test]

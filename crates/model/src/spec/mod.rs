@@ -16,6 +16,7 @@ mod transparent;
 mod vip;
 mod zone;
 
+pub use higuma_policy::services::ExternalService;
 pub use higuma_policy::{Protocol, SERVICE_TAG, TagSelector as Selector, Tags};
 
 pub use cluster_service::{ClusterService, ClusterServicePort};

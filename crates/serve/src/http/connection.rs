@@ -50,7 +50,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn serve(self, stream: TcpStream) -> anyhow::Result<()> {
+    pub(super) async fn serve(mut self, stream: TcpStream) -> anyhow::Result<()> {
         stream.set_nodelay(true).context("nodelay")?;
         keep_alive(&stream).context("keep-alive")?;
         if self.limits.adaptive_window {
@@ -60,6 +60,12 @@ impl Connection {
         if let Some(timeout) = self.limits.unacknowledged {
             let socket = socket2::SockRef::from(&stream);
             socket.set_tcp_user_timeout(Some(timeout)).context("user timeout")?;
+        }
+
+        if let Some(queues) = &self.queues
+            && timeout(self.limits.first_bytes, queues.is_exempt(&stream)).await??
+        {
+            self.queues = None;
         }
 
         let address = address_key(self.addr);

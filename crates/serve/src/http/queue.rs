@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use crate::slots::Slot;
@@ -28,15 +29,29 @@ pub(super) struct AddressQueues {
     starts: Throttle,
     turns: Turns,
     waiting: Budget,
+    /// The starts of the HTTP/1.1 requests whose connections take no turns.
+    exempt_requests: Vec<String>,
 }
 
 impl AddressQueues {
-    pub(super) fn new() -> Arc<Self> {
+    pub(super) fn new(secret_paths: &[String]) -> Arc<Self> {
         Arc::new(Self {
             starts: Throttle::default(),
             turns: Turns::new(1),
             waiting: Budget::new(MAX_WAITING),
+            exempt_requests: secret_paths.iter().map(|path| format!("GET {path} ")).collect(),
         })
+    }
+
+    /// Returns whether the first segment of a new connection asks for a secret path.
+    pub(super) async fn is_exempt(&self, stream: &TcpStream) -> io::Result<bool> {
+        let Some(longest) = self.exempt_requests.iter().map(String::len).max() else {
+            return Ok(false);
+        };
+
+        let mut start = vec![0; longest];
+        stream.peek(&mut start).await?;
+        Ok(self.exempt_requests.iter().any(|request| start.starts_with(request.as_bytes())))
     }
 
     /// Waits until a `connection` from `address`, or its next request, may start. If too many wait, this closes the
@@ -130,15 +145,42 @@ mod tests {
     use std::net::Ipv4Addr;
     use std::time::Duration;
 
+    use axum::Router;
     use futures::FutureExt as _;
-    use tokio::io::AsyncReadExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
+    use crate::http::{HttpServer, address_key};
     use crate::slots::Slots;
+
+    #[tokio::test]
+    async fn secret_path_takes_no_turn() -> anyhow::Result<()> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let address = listener.local_addr()?;
+        let server = HttpServer::new(listener, Router::new()).turns_except_for(&["/secret".into()]);
+        let queues = server.queues.clone().unwrap();
+        queues.starts.charge(&address_key(address), 100 * STARTS_PER_MINUTE, STARTS_PER_MINUTE);
+        let turn = queues.turns.acquire(&address_key(address)).await;
+        let mut tasks = JoinSet::new();
+        tasks.spawn(server.run(CancellationToken::new()));
+
+        let mut guess = TcpStream::connect(address).await?;
+        guess.write_all(b"GET /secrets HTTP/1.0\r\n\r\n").await?;
+        let mut kubelet = TcpStream::connect(address).await?;
+        kubelet.write_all(b"GET /secret HTTP/1.0\r\n\r\n").await?;
+        tokio::time::timeout(Duration::from_secs(60), kubelet.read_u8()).await??;
+
+        assert!(guess.read_u8().now_or_never().is_none());
+        drop(turn);
+        guess.read_u8().await?;
+        Ok(())
+    }
 
     #[tokio::test(start_paused = true)]
     async fn busy_address_reads_in_turns() {
-        let queues = AddressQueues::new();
+        let queues = AddressQueues::new(&[]);
         queues.starts.charge("busy", 2 * STARTS_PER_MINUTE, STARTS_PER_MINUTE);
         let connection = Slots::new(1).acquire(Ipv4Addr::LOCALHOST.into()).unwrap();
         let mut reader =
@@ -152,7 +194,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn flood_loses_its_connection_and_blocks_no_other() {
-        let queues = AddressQueues::new();
+        let queues = AddressQueues::new(&[]);
         let slots = Slots::new(2);
         let flooding = slots.acquire(Ipv4Addr::LOCALHOST.into()).unwrap();
         let other = slots.acquire(Ipv4Addr::LOCALHOST.into()).unwrap();

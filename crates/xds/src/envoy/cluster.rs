@@ -14,13 +14,16 @@ use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_optio
 };
 use envoy_types::pb::google::protobuf::{Any, ListValue, Struct, UInt64Value, Value, value};
 use higuma_api::query::CLUSTER_MESH_PREFIX;
+use higuma_model::fnv1a;
 use higuma_policy::plan::{Limit, LoadBalancer};
+use prost::Message as _;
 
 use super::message::{
     address, ads, boolean, duration, host_metadata, limit, pack, text_value, uint32, unless_default,
 };
 use super::{health, protocol, tls};
-use crate::config::{Encoded, NamedResource, References};
+use crate::config::{Encoded, NamedResource, References, digest};
+use crate::names;
 use crate::plan::{ClusterPlan, Discovery, HttpPool, Server};
 use crate::world::{Endpoint, Endpoints};
 
@@ -28,6 +31,8 @@ use crate::world::{Endpoint, Endpoints};
 const DEFAULT_IDLE_TIMEOUT: Limit = Limit::After(Duration::from_secs(3600));
 /// Keeps the sum of weights well within Envoy's 32-bit limit.
 const MAX_WEIGHT: u64 = 100_000;
+/// Precedes the hash of the servers in the version of a cluster.
+const SERVERS_SEPARATOR: char = '@';
 
 pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
     let keepalive =
@@ -73,7 +78,35 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
         mesh: plan.mesh.clone(),
         ..References::default()
     };
-    (plan.name.clone(), Encoded::new(cluster, refs))
+    (plan.name.clone(), finish_cluster(cluster, refs))
+}
+
+/// Encodes a cluster. At an egress, its version ends with a hash of its servers, which Envoy reports when it reconnects.
+pub(crate) fn finish_cluster(cluster: pb::Cluster, refs: References) -> Arc<Encoded> {
+    if !names::is_at_egress(&cluster.name) {
+        return Encoded::new(cluster, refs);
+    }
+
+    // The hash covers only addresses, so that it survives an upgrade.
+    let mut addresses = Vec::new();
+    let localities = cluster.load_assignment.iter().flat_map(|assignment| &assignment.endpoints);
+    for server in localities.flat_map(|locality| &locality.lb_endpoints) {
+        if let Some(eds::lb_endpoint::HostIdentifier::Endpoint(endpoint)) = &server.host_identifier
+            && let Some(address) = &endpoint.address
+        {
+            addresses.extend(address.encode_to_vec());
+        }
+    }
+
+    let any = pack(cluster);
+    let version = format!("{}{SERVERS_SEPARATOR}{:x}", digest(&any.value), fnv1a(addresses));
+    Encoded::with_version(any, version, refs)
+}
+
+/// Returns whether two versions of a cluster are known to have different servers.
+pub(crate) fn have_different_servers(first: &str, second: &str) -> bool {
+    let Some((_, first)) = first.split_once(SERVERS_SEPARATOR) else { return false };
+    second.split_once(SERVERS_SEPARATOR).is_some_and(|(_, second)| first != second)
 }
 
 fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {

@@ -7,16 +7,18 @@ use envoy_types::pb::envoy::config::core::v3::{
 };
 use envoy_types::pb::envoy::config::listener::v3::{Filter, filter::ConfigType};
 use envoy_types::pb::envoy::extensions::filters::network::rbac::v3::Rbac;
-use envoy_types::pb::envoy::extensions::filters::network::tcp_proxy::v3::{TcpProxy, tcp_proxy};
+use envoy_types::pb::envoy::extensions::filters::network::tcp_proxy::v3::{
+    TcpProxy, UpstreamConnectMode, tcp_proxy,
+};
 use envoy_types::pb::google::protobuf::Any;
 use higuma_policy::plan::Limit;
 
 use super::message::{ads, limit, pack, seconds, uint32};
 use super::rbac::{self, RbacRules};
-use super::{access_log, failures};
+use super::{access_log, failures, handshake};
 use crate::config::{Encoded, NamedResource, References};
 use crate::names;
-use crate::plan::{FilterKind, FilterPlan};
+use crate::plan::{Authorization, FilterKind, FilterPlan};
 
 /// Builds the ECDS resource of a filter.
 pub(super) fn encode(plan: &FilterPlan) -> NamedResource {
@@ -31,8 +33,7 @@ pub(super) fn in_listener(plan: &FilterPlan, ecds: bool, refs: &mut References) 
     let (config, own) = config(plan);
     if !ecds {
         refs.clusters.extend(own.clusters);
-        let is_rbac = matches!(plan.kind, FilterKind::Rbac(_));
-        return inline(if is_rbac { names::RBAC_FILTER } else { names::TCP_PROXY_FILTER }, config);
+        return inline(plan.kind.envoy_name(), config);
     }
     refs.filters.push(plan.name.clone());
     let source = ExtensionConfigSource {
@@ -51,25 +52,31 @@ pub(super) fn inline(name: &str, config: Any) -> Filter {
 fn config(plan: &FilterPlan) -> (Any, References) {
     match &plan.kind {
         FilterKind::Rbac(authorization) => {
-            let RbacRules { rules, shadow } = rbac::build_rules(authorization);
-            let stat_prefix = format!("{}.", names::stat(&plan.stat_prefix));
-            let rbac = Rbac {
-                rules: Some(rules),
-                shadow_rules: shadow,
-                stat_prefix,
-                ..Default::default()
-            };
-            (pack(rbac), References::default())
+            (network_rbac(authorization, &plan.stat_prefix), References::default())
         }
-        FilterKind::TcpProxy { clusters, connection, logs_failures, logs } => {
+        FilterKind::HandshakeCheck(authorization) => {
+            (handshake::check(authorization), References::default())
+        }
+        FilterKind::TcpProxy { clusters, connection, logs_failures, logs, awaits_handshake } => {
             let mut proxy =
                 proxy(&plan.stat_prefix, clusters, connection.idle, connection.connect_attempts);
+            if *awaits_handshake {
+                proxy.upstream_connect_mode = UpstreamConnectMode::OnDownstreamTlsHandshake.into();
+                proxy.max_early_data_bytes = uint32(0);
+            }
             proxy.access_log.extend(logs_failures.then(failures::tcp_outbound));
             proxy.access_log.extend(logs.iter().map(access_log::tcp));
             let used = clusters.iter().map(|(name, _)| name.clone());
             (pack(proxy), References::clusters(used.chain(access_log::clusters(logs))))
         }
     }
+}
+
+/// Returns the configuration of a filter that closes a denied connection at its first byte.
+pub(super) fn network_rbac(authorization: &Authorization, stat_prefix: &str) -> Any {
+    let RbacRules { rules, shadow } = rbac::build_rules(authorization);
+    let stat_prefix = format!("{}.", names::stat(stat_prefix));
+    pack(Rbac { rules: Some(rules), shadow_rules: shadow, stat_prefix, ..Default::default() })
 }
 
 /// Splits connections across one or more clusters with positive weights. Without an idle timeout,

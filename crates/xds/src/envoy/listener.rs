@@ -8,6 +8,7 @@ use envoy_types::pb::envoy::extensions::filters::listener::tls_inspector::v3::Tl
 use envoy_types::pb::envoy::extensions::filters::network::direct_response::v3::Config as DirectResponse;
 use envoy_types::pb::envoy::extensions::filters::network::sni_cluster::v3::SniCluster;
 use envoy_types::pb::google::protobuf::BoolValue;
+use higuma_api::enforcement::Enforcement;
 use higuma_policy::plan::{CONNECT_ATTEMPTS, Limit};
 use prost::Message as _;
 
@@ -18,8 +19,10 @@ use super::{
     access_log, failures, filter, http, limits, matcher, passthrough, protocol, rbac, route, tls,
 };
 use crate::config::{Encoded, NamedResource, References, ResourceType, digest};
-use crate::names;
-use crate::plan::{Direction, EgressChain, Handler, ListenerPlan, log_size};
+use crate::names::{self, ZonalSni};
+use crate::plan::{
+    Authorization, Direction, EgressChain, Handler, HttpPlan, ListenerPlan, log_size,
+};
 use crate::world::Fallback;
 
 /// A client that sends nothing for this long is treated as plaintext. Proxies start the handshake
@@ -45,7 +48,9 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             Encoded::new(listener(plan, close), refs)
         }
         Handler::Http(conf) => {
-            let listener = listener(plan, |mtls| vec![http::manager(conf, plan.direction, mtls)]);
+            let listener = listener(plan, |mtls| {
+                http_filters(conf, plan.direction, plan.mtls.as_ref().filter(|_| mtls))
+            });
             let tracing =
                 conf.tracing.iter().map(|(tracing, _)| names::collector(&tracing.collector).into());
             let refs = References::clusters(access_log::clusters(&conf.logs).chain(tracing));
@@ -61,7 +66,8 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
         }
         Handler::Tcp { rbac, proxy, ecds } => {
             let mut refs = References::default();
-            let rbac = rbac.as_ref().map(|rbac| filter::in_listener(rbac, *ecds, &mut refs));
+            let rbac =
+                Vec::from_iter(rbac.iter().map(|rbac| filter::in_listener(rbac, *ecds, &mut refs)));
             let proxy = filter::in_listener(proxy, *ecds, &mut refs);
             let filters = |mtls| rbac.iter().filter(|_| mtls).chain([&proxy]).cloned().collect();
             let mut listener = listener(plan, filters);
@@ -95,6 +101,22 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
         Handler::Sni(clusters, chains) => by_sni(plan, clusters, chains),
     };
     (plan.name().into(), encoded)
+}
+
+fn http_filters(
+    plan: &HttpPlan,
+    direction: Direction,
+    mtls: Option<&Authorization>,
+) -> Vec<pb::Filter> {
+    let mut filters = Vec::new();
+    if let Some(authorization) = mtls
+        && authorization.enforcement == Enforcement::Connection
+    {
+        let rules = filter::network_rbac(authorization, &plan.stat_prefix);
+        filters.push(filter::inline(names::RBAC_FILTER, rules));
+    }
+    filters.push(http::manager(plan, direction, mtls.is_some()));
+    filters
 }
 
 /// Builds a listener for mTLS, plaintext or both. `filters` receives whether the chain uses mTLS.
@@ -148,7 +170,7 @@ pub(super) fn tls_inspector() -> pb::ListenerFilter {
 }
 
 /// Forwards TLS to the cluster that is named after its SNI. One chain serves all of them, whichever
-/// services exist. Each fallback has its own.
+/// services exist. Each fallback and each [`ZonalSni`] has its own.
 fn by_sni(
     plan: &ListenerPlan,
     clusters: &[(Arc<str>, Option<Fallback>)],
@@ -163,8 +185,10 @@ fn by_sni(
     let by_name = || filter::inline("envoy.filters.network.sni_cluster", pack(SniCluster {}));
     let mut listener = listener(plan, |_| vec![by_name(), proxy("unknown-sni".into())]);
     listener.filter_chains[0].name = name.to_owned();
-    let fallbacks = clusters.iter().filter(|(_, fallback)| fallback.is_some());
-    listener.filter_chains.extend(fallbacks.map(|(cluster, _)| pb::FilterChain {
+    let with_own_chain = clusters
+        .iter()
+        .filter(|(name, fallback)| fallback.is_some() || ZonalSni::parse(name).is_some());
+    listener.filter_chains.extend(with_own_chain.map(|(cluster, _)| pb::FilterChain {
         name: cluster.to_string(),
         filters: vec![proxy(cluster.clone())],
         ..Default::default()
@@ -186,7 +210,7 @@ fn terminating(plan: &EgressChain, refs: &mut References) -> pb::FilterChain {
         filters.extend(rbac.iter().chain([proxy]).map(|it| filter::in_listener(it, false, refs)));
     } else if let Handler::Http(conf) = &plan.handler {
         refs.routes.push(conf.route.clone());
-        filters.push(http::manager(conf, Direction::Inbound, true));
+        filters.extend(http_filters(conf, Direction::Inbound, Some(&plan.mtls)));
 
         // The rules are in the routes, which an open WebSocket or stream does not read again.
         let rules = rbac::build_rules(&plan.mtls).rules.encode_to_vec();

@@ -9,7 +9,7 @@ use envoy_types::pb::envoy::extensions::matching::common_inputs::network::v3::{
 use envoy_types::pb::google::protobuf::{Any, StringValue};
 use envoy_types::pb::xds::core::v3::TypedExtensionConfig;
 use envoy_types::pb::xds::r#type::matcher::v3::matcher::matcher_list::predicate::{
-    MatchType, SinglePredicate, single_predicate,
+    MatchType, PredicateList, SinglePredicate, single_predicate,
 };
 use envoy_types::pb::xds::r#type::matcher::v3::matcher::matcher_list::{FieldMatcher, Predicate};
 use envoy_types::pb::xds::r#type::matcher::v3::matcher::{
@@ -21,6 +21,7 @@ use envoy_types::pb::xds::r#type::matcher::v3::{Matcher, RegexMatcher, StringMat
 
 use super::message::pack;
 use super::tls;
+use crate::names::{self, ZonalSni};
 use crate::plan::EgressChain;
 use crate::world::Fallback;
 
@@ -53,9 +54,22 @@ pub(super) fn ingress(chain: &str, clusters: &[(Arc<str>, Option<Fallback>)]) ->
         let prefix = MatchPattern::Prefix(service_prefix(&snis[0].0).to_owned());
         on_sni(prefix, nested(Matcher { matcher_type, on_no_match: None }))
     });
+    let zonal = clusters.iter().filter_map(|(cluster, _)| by_zone(cluster));
     let others = ["}", ".ms", ".mzms"]
         .map(|suffix| on_sni(MatchPattern::Suffix(suffix.to_owned()), select(chain.to_owned())));
-    Matcher { matcher_type: Some(first_of(services.chain(others))), on_no_match: None }
+    Matcher { matcher_type: Some(first_of(services.chain(zonal).chain(others))), on_no_match: None }
+}
+
+/// Selects the chain of a cluster, if its name is a [`ZonalSni`].
+fn by_zone(cluster: &str) -> Option<FieldMatcher> {
+    let ZonalSni { sni, zone } = ZonalSni::parse(cluster)?;
+    let alpn = format!("'{}'", names::zone_alpn(zone));
+    let predicate = vec![
+        is(pack(ServerNameInput {}), MatchPattern::Exact(sni.to_owned())),
+        is(pack(ApplicationProtocolInput {}), MatchPattern::Contains(alpn)),
+    ];
+    let both = Predicate { match_type: Some(MatchType::AndMatcher(PredicateList { predicate })) };
+    Some(FieldMatcher { predicate: Some(both), on_match: Some(select(cluster.to_owned())) })
 }
 
 /// Selects one of an egress's own chains, or else passes the connection to `others`.

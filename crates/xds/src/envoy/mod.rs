@@ -13,6 +13,7 @@ pub(crate) mod chains;
 mod cluster;
 mod failures;
 mod filter;
+mod handshake;
 mod health;
 mod http;
 mod limits;
@@ -31,6 +32,7 @@ mod tracing;
 pub use access_log::unwritable_log;
 pub use bootstrap::{BootstrapRequest, bootstrap};
 
+pub(crate) use cluster::{finish_cluster, have_different_servers};
 pub(crate) use listener::egress_chain_size;
 pub(crate) use message::pack;
 

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use envoy_types::pb::envoy::config::core::v3 as core;
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3 as pb;
+use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::downstream_tls_context::SessionTicketKeysType::DisableStatelessSessionResumption;
 use envoy_types::pb::envoy::r#type::matcher::v3::StringMatcher;
 use higuma_policy::plan::{TlsParams, TlsVersion};
 
-use super::message::{ads, boolean, exact, inline, pack, prefix};
+use super::message::{ads, boolean, exact, inline, pack, prefix, uint32};
 use crate::config::{Encoded, References, Resources};
 use crate::names;
 use crate::plan::{Authorization, Server, UpstreamTls};
@@ -20,29 +21,39 @@ pub(super) const CLIENT_ALPN: &str = "kuma";
 /// Builds the server context, which requires a mesh certificate. It sets no ALPN, because Envoy
 /// would select the codec from the negotiated protocol and parse HTTP/2 as HTTP/1.
 pub(super) fn downstream(
-    Authorization { mesh, trust_domains, .. }: &Authorization,
+    Authorization { mesh, trust_domains, enforcement, .. }: &Authorization,
     params: Option<&TlsParams>,
 ) -> core::TransportSocket {
     let domains = [&**mesh].into_iter().chain(trust_domains.iter().map(String::as_str));
     let peers = domains.map(|domain| prefix(names::spiffe_id(domain, "")));
-    socket(pack(pb::DownstreamTlsContext {
+    let mut context = pb::DownstreamTlsContext {
         common_tls_context: Some(common(mesh, peers, params)),
         require_client_certificate: boolean(true),
         ..Default::default()
-    }))
+    };
+
+    // A resumed session would outlive its certificate.
+    if enforcement.checks_handshake() {
+        context.disable_stateful_session_resumption = true;
+        context.session_ticket_keys_type = Some(DisableStatelessSessionResumption(true));
+    }
+    socket(pack(context))
 }
 
 /// Builds the client context, which verifies the server's service identity. Ingresses route by
 /// `sni`, and sidecars ignore it.
 pub(super) fn upstream(
-    UpstreamTls { mesh, services, sni, params }: &UpstreamTls,
+    UpstreamTls { mesh, services, sni, zone, params }: &UpstreamTls,
 ) -> core::TransportSocket {
     let peers = services.iter().map(|tag| exact(names::spiffe_id(mesh, tag)));
     let mut common = common(mesh, peers, params.as_deref());
     common.alpn_protocols = vec![CLIENT_ALPN.to_owned()];
+    common.alpn_protocols.extend(zone.as_deref().map(names::zone_alpn));
     socket(pack(pb::UpstreamTlsContext {
         common_tls_context: Some(common),
         sni: sni.clone().unwrap_or_default(),
+        // A resumed session would outlive the server's certificate.
+        max_session_keys: uint32(0),
         ..Default::default()
     }))
 }

@@ -82,6 +82,8 @@ pub(crate) struct UpstreamTls {
     pub(crate) services: Vec<Arc<str>>,
     /// `None` if it would be too long, which makes other zones unreachable.
     pub(crate) sni: Option<String>,
+    /// The zone of a MeshService that is called through an egress. See [`ZonalSni`](crate::names::ZonalSni).
+    pub(crate) zone: Option<Arc<str>>,
     pub(crate) params: Option<Arc<TlsParams>>,
 }
 

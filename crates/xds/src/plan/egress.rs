@@ -30,6 +30,7 @@ use super::{
 };
 use crate::cache::Shared;
 use crate::moves::PermittedServers;
+use crate::names::ZonalSni;
 use crate::proxy::{Identity, Problem, Proxy};
 use crate::world::{Fallback, MeshWorld, Preference, RouteBudget, Service, World};
 use crate::{envoy, names};
@@ -204,13 +205,14 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
         let (policies, whole) =
             (mesh.policies.outbound_selector(&target), WholeProxy::shared(world, mesh, &target));
 
+        let shared_snis = shared_snis(mesh);
         let mut externals = Vec::new();
         let mut budget = RouteBudget::default();
         let mut steps =
             SelectionSteps { with_producers: SELECTION_STEPS, without_producers: SELECTION_STEPS };
         for service in mesh.services().filter(|service| service.leaves_zone()) {
             let selection = steps.select(mesh, service, &policies);
-            egress.add_remote(mesh, service, &selection, &mut budget);
+            egress.add_remote(mesh, service, &selection, &shared_snis, &mut budget);
             if service.facts.externals.is_empty() {
                 continue;
             }
@@ -257,11 +259,10 @@ impl External {
         let routes = RouteTable::clone(&self.chain.routes);
         self.chain.routes =
             Shared::new(RouteTable { authorization: Some(authorization.clone()), ..routes });
-        if let Handler::Tcp { rbac: Some(rbac), .. } = &mut self.chain.handler {
-            let kind = FilterKind::Rbac(authorization);
-            *rbac = Shared::new(FilterPlan { kind, ..FilterPlan::clone(rbac) });
-            self.chain_bytes = envoy::egress_chain_size(&self.chain) as u64;
+        if let Handler::Tcp { rbac, proxy, .. } = &mut self.chain.handler {
+            *rbac = authorization.tcp_filters(&proxy.name, &proxy.stat_prefix);
         }
+        self.chain_bytes = envoy::egress_chain_size(&self.chain) as u64;
     }
 }
 
@@ -352,6 +353,7 @@ impl Egress<'_> {
         mesh: &MeshWorld,
         service: &Service,
         selection: &Selection,
+        shared_snis: &BTreeSet<String>,
         budget: &mut RouteBudget,
     ) {
         let cx = Context { mesh: &mesh.context, services: mesh };
@@ -360,16 +362,25 @@ impl Egress<'_> {
         let locality = strategies.cluster(&service.name, cx).locality;
         let preference = locality.map(|locality| Preference { locality, values: Vec::new() });
         for route in service.egress_routes(preference, budget).iter() {
-            if route.sni.len() <= names::MAX_SNI_BYTES && !self.passthrough.contains_key(&route.sni)
+            let mut endpoints = route.endpoints.without(&self.plan.loop_addresses);
+            if let Some(zone) = service.remote_zone()
+                && shared_snis.contains(&*route.sni)
             {
-                self.passthrough.insert(route.sni.clone(), route.fallback.clone());
-                let cluster = ClusterPlan {
-                    mesh: Some(service.settings.mesh.clone()),
-                    ..ClusterPlan::passthrough(&route.sni, &route.name).with_share_of(self.proxy)
-                };
-                self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
-                self.plan.endpoints.push(route.endpoints.without(&self.plan.loop_addresses));
+                let name = ZonalSni { sni: &route.sni, zone }.cluster();
+                endpoints = Arc::new(endpoints.copy(name.into()));
             }
+
+            let name = &endpoints.name;
+            if route.sni.len() > names::MAX_SNI_BYTES || self.passthrough.contains_key(name) {
+                continue;
+            }
+            self.passthrough.insert(name.clone(), route.fallback.clone());
+            let cluster = ClusterPlan {
+                mesh: Some(service.settings.mesh.clone()),
+                ..ClusterPlan::passthrough(name, &route.name).with_share_of(self.proxy)
+            };
+            self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
+            self.plan.endpoints.push(endpoints);
         }
     }
 
@@ -510,8 +521,7 @@ impl Egress<'_> {
         report.notes.retain(|note| note.severity == Severity::Skipped);
         self.plan.add_notes(mesh_name, &report.notes);
 
-        let mtls =
-            Authorization::new(mesh_name, mesh, self.world.zone(), first.access.get(mesh).clone());
+        let mtls = Authorization::new(mesh_name, mesh, self.proxy, first.access.get(mesh).clone());
         let matchers =
             (inbound.route_matchers() + inbound.limit_matchers() + mtls.trust_domains.len()) as u64;
         if !self.charge(mesh_name, &first.key, matchers * MATCHER_BYTES) {
@@ -541,17 +551,16 @@ impl Egress<'_> {
                 tracing: None,
             })
         } else {
-            let filter = |kind| {
-                Shared::new(FilterPlan {
-                    name: name.clone(),
-                    stat_prefix: stat_prefix.clone(),
-                    kind,
-                })
+            let rbac = mtls.tcp_filters(&name, &stat_prefix);
+            let kind = FilterKind::TcpProxy {
+                clusters: vec![(name.clone(), 1)],
+                connection,
+                logs_failures: true,
+                logs: Vec::new(),
+                awaits_handshake: mtls.enforcement.checks_handshake(),
             };
-            let (clusters, logs) = (vec![(name.clone(), 1)], Vec::new());
-            let proxy =
-                filter(FilterKind::TcpProxy { clusters, connection, logs_failures: true, logs });
-            Handler::Tcp { rbac: Some(filter(FilterKind::Rbac(mtls.clone()))), proxy, ecds: false }
+            let proxy = Shared::new(FilterPlan { name: name.clone(), stat_prefix, kind });
+            Handler::Tcp { rbac, proxy, ecds: false }
         };
 
         let cluster = cluster.with_share_of(self.proxy);
@@ -606,6 +615,17 @@ impl Egress<'_> {
     }
 }
 
+/// Returns the SNIs that the MeshServices of several other zones have.
+fn shared_snis(mesh: &MeshWorld) -> BTreeSet<String> {
+    let mut seen = BTreeSet::new();
+    let mut shared = BTreeSet::new();
+    for service in mesh.services().filter(|service| service.remote_zone().is_some()) {
+        let sni = names::sni(&service.settings.mesh, &service.name, &Tags::new());
+        shared.extend(seen.replace(sni.to_ascii_lowercase()));
+    }
+    shared
+}
+
 /// Returns the subsets that an external service has without any route: the whole, and the tags of each resource.
 fn own_subsets(service: &Service) -> BTreeSet<Tags> {
     let mut subsets = BTreeSet::from([Tags::new()]);
@@ -629,12 +649,15 @@ fn external_bytes(cluster: &ClusterPlan, access: &Access) -> u64 {
         address_bytes += per_second(OUTLIER_SWEEP_BYTES, outliers.interval);
     }
 
+    // The permissions of a TCP service are also compiled for its handshake.
+    let matcher_bytes = if cluster.http.is_some() { MATCHER_BYTES } else { 3 * MATCHER_BYTES };
+
     CLUSTER_BYTES
         + servers.len() as u64 * SERVER_BYTES
         + address_count(cluster) * address_bytes
         + tls
         + priorities * cluster.balancer.min_table_bytes()
-        + access.matchers() as u64 * MATCHER_BYTES
+        + access.matchers() as u64 * matcher_bytes
 }
 
 /// Returns how many addresses the servers of a cluster can resolve to.

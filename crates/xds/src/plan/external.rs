@@ -188,6 +188,10 @@ impl Sidecar<'_> {
             let tls = self.mesh.mtls.sends_tls.then(|| UpstreamTls {
                 mesh: self.mesh_name.clone(),
                 services,
+                zone: service
+                    .filter(|it| it.settings.uses_egress)
+                    .and_then(|it| it.remote_zone())
+                    .cloned(),
                 params: self.whole.settings.tls.clone(),
                 sni: sni.filter(|sni| sni.len() <= names::MAX_SNI_BYTES),
             });

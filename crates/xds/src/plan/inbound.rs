@@ -159,7 +159,7 @@ impl Sidecar<'_> {
         let mtls = (inbound.uses_mtls && self.mesh.mtls.takes_tls).then(|| {
             let access =
                 inbound.index.map_or_else(Access::allow_all, |_| std::mem::take(&mut plan.access));
-            Authorization::new(&self.mesh_name, self.mesh, self.world.zone(), Arc::new(access))
+            Authorization::new(&self.mesh_name, self.mesh, self.proxy, Arc::new(access))
         });
         let name = Arc::<str>::from(names::listener(true, inbound.address));
         let (logs, connection) =
@@ -188,17 +188,20 @@ impl Sidecar<'_> {
                 tracing,
             })
         } else {
-            let filter = |filter: &str, stat_prefix: &Arc<str>, kind| {
-                let (name, stat_prefix) = (format!("{name}|{filter}").into(), stat_prefix.clone());
-                Shared::new(FilterPlan { name, stat_prefix, kind })
-            };
-            let rbac = mtls
-                .clone()
-                .map(|rules| filter(names::RBAC_FILTER, &name, FilterKind::Rbac(rules)));
-            let clusters = vec![(cluster.name.clone(), 1)];
-            let proxy = FilterKind::TcpProxy { clusters, connection, logs_failures: false, logs };
-            let (proxy, ecds) =
-                (filter(names::TCP_PROXY_FILTER, &cluster.name, proxy), self.uses_ecds());
+            let rbac =
+                mtls.as_ref().map(|rules| rules.tcp_filters(&name, &name)).unwrap_or_default();
+            let proxy = Shared::new(FilterPlan {
+                name: format!("{name}|{}", names::TCP_PROXY_FILTER).into(),
+                stat_prefix: cluster.name.clone(),
+                kind: FilterKind::TcpProxy {
+                    clusters: vec![(cluster.name.clone(), 1)],
+                    connection,
+                    logs_failures: false,
+                    logs,
+                    awaits_handshake: mtls.is_some() && self.proxy.enforcement.checks_handshake(),
+                },
+            });
+            let ecds = self.uses_ecds();
             self.plan.filters.extend(rbac.iter().chain([&proxy]).filter(|_| ecds).cloned());
             Handler::Tcp { rbac, proxy, ecds }
         };

@@ -511,6 +511,7 @@ impl Sidecar<'_> {
         let clusters =
             clusters.map(|to| (names::backend(to.destination.as_ref()).into(), to.weight));
         let kind = FilterKind::TcpProxy {
+            awaits_handshake: false,
             clusters: clusters.collect(),
             connection,
             logs_failures: true,
@@ -522,7 +523,7 @@ impl Sidecar<'_> {
             return Handler::Closed { route: route.clone(), filter: ecds.then_some(proxy) };
         }
         self.plan.filters.extend(ecds.then(|| proxy.clone()));
-        Handler::Tcp { rbac: None, proxy, ecds }
+        Handler::Tcp { rbac: Vec::new(), proxy, ecds }
     }
 
     fn has_inputs(

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use higuma_api::enforcement::Enforcement;
 use higuma_policy::plan::{
     Access, AccessLog, Client, ConnectionSettings, HeaderUpdate, PassthroughMatch, Rate,
     RequestLimit, RoutePlan, TlsParams, Tracing,
@@ -11,6 +12,7 @@ use higuma_policy::plan::{
 
 use crate::cache::Shared;
 use crate::names;
+use crate::proxy::Proxy;
 use crate::world::{Fallback, MeshWorld};
 
 /// An IP address and a port.
@@ -75,16 +77,41 @@ pub(crate) struct Authorization {
     pub(crate) previous_access: Vec<Arc<Access>>,
     /// The trust domains of the mesh's MeshTrusts.
     pub(crate) trust_domains: BTreeSet<String>,
+    pub(crate) enforcement: Enforcement,
 }
 
 impl Authorization {
-    pub(super) fn new(name: &Arc<str>, mesh: &MeshWorld, zone: &str, access: Arc<Access>) -> Self {
+    pub(super) fn new(
+        name: &Arc<str>,
+        mesh: &MeshWorld,
+        proxy: &Proxy,
+        access: Arc<Access>,
+    ) -> Self {
         Self {
             mesh: name.clone(),
             access,
             previous_access: Vec::new(),
-            trust_domains: mesh.foreign_trust_domains(name, zone),
+            trust_domains: mesh.foreign_trust_domains(name, &proxy.zone),
+            enforcement: proxy.enforcement,
         }
+    }
+
+    /// Returns the filters that precede the TCP proxy of the chain `name`.
+    pub(super) fn tcp_filters(
+        &self,
+        name: &str,
+        stat_prefix: &Arc<str>,
+    ) -> Vec<Shared<FilterPlan>> {
+        let mut kinds = vec![FilterKind::Rbac(self.clone())];
+        if self.enforcement.checks_handshake() {
+            kinds.push(FilterKind::HandshakeCheck(self.clone()));
+        }
+
+        let filter = |kind: FilterKind| {
+            let name = format!("{name}|{}", kind.envoy_name()).into();
+            Shared::new(FilterPlan { name, stat_prefix: stat_prefix.clone(), kind })
+        };
+        kinds.into_iter().map(filter).collect()
     }
 }
 
@@ -115,8 +142,8 @@ pub(crate) enum Handler {
     },
     Http(HttpPlan),
     Tcp {
-        /// Applies only to mTLS connections.
-        rbac: Option<Shared<FilterPlan>>,
+        /// These apply only to mTLS connections.
+        rbac: Vec<Shared<FilterPlan>>,
         proxy: Shared<FilterPlan>,
         /// Whether the filters are separate resources, whose changes close no connection.
         ecds: bool,
@@ -203,6 +230,8 @@ pub(crate) struct FilterPlan {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum FilterKind {
     Rbac(Authorization),
+    /// Keeps a TCP proxy that awaits the handshake from connecting for a denied client.
+    HandshakeCheck(Authorization),
     TcpProxy {
         /// Cluster names with positive weights. Never empty.
         clusters: Vec<(Arc<str>, u32)>,
@@ -210,5 +239,17 @@ pub(crate) enum FilterKind {
         /// Whether the filter logs failed connections. On an inbound, the listener does.
         logs_failures: bool,
         logs: Vec<AccessLog>,
+        /// Whether it connects only after the TLS handshake of its client, if there is one.
+        awaits_handshake: bool,
     },
+}
+
+impl FilterKind {
+    pub(crate) fn envoy_name(&self) -> &'static str {
+        match self {
+            Self::Rbac(_) => names::RBAC_FILTER,
+            Self::HandshakeCheck(_) => "envoy.filters.network.set_filter_state",
+            Self::TcpProxy { .. } => names::TCP_PROXY_FILTER,
+        }
+    }
 }

@@ -263,11 +263,13 @@ impl<'a> Sidecar<'a> {
             mesh: self.mesh_name.clone(),
             services: Vec::from_iter(identities),
             sni: None,
+            zone: None,
             params: self.whole.settings.tls.clone(),
         });
         let cluster =
             ClusterPlan { tls, connect_timeout, ..ClusterPlan::original_destination(&name) };
         let kind = FilterKind::TcpProxy {
+            awaits_handshake: false,
             clusters: vec![(name.clone(), 1)],
             connection: ConnectionSettings {
                 idle: Limit::Never,

@@ -14,6 +14,7 @@ mod continuity;
 mod in_flight;
 mod order;
 mod partial;
+mod resumed_moves;
 mod subscription;
 mod table;
 #[cfg(test)]
@@ -82,6 +83,8 @@ pub struct Session {
     partial_changes: BTreeMap<Arc<str>, usize>,
     /// The meshes that have started health checks at an egress since then.
     checking_meshes: BTreeSet<Arc<str>>,
+    /// The names of the clusters in [`resumed_moves`].
+    resumed_moves: BTreeSet<Arc<str>>,
 }
 
 impl Session {
@@ -292,6 +295,8 @@ impl Session {
 
     /// Returns at most one response per type, in send order.
     fn next_responses(&mut self) -> Vec<DeltaDiscoveryResponse> {
+        self.track_resumed_moves();
+
         let mut responses = Vec::new();
         for kind in ResourceType::ALL {
             responses.extend(self.next_response(kind));

@@ -32,6 +32,10 @@ pub(super) fn next_update(session: &mut Session, kind: ResourceType) -> Update {
         return Update::Nothing;
     }
 
+    if kind == ResourceType::Cluster && !session.resumed_moves.is_empty() {
+        return Update::Upserts(take_batch(session.emptied_clusters().into_iter()));
+    }
+
     session.subscription_mut(kind).prune_dirty();
     if let Some(batch) = session.subscription_mut(kind).next_bisect_batch() {
         return Update::Upserts(batch);
@@ -214,6 +218,10 @@ fn readiness(session: &Session, encoded: &Encoded) -> Readiness {
     let mut readiness = Readiness::Ready;
     let is_listening = !session.subscription(ResourceType::Listener).awaits_first();
     for name in &refs.clusters {
+        if session.resumed_moves.contains(name) {
+            return Readiness::Waiting;
+        }
+
         // An egress has one listener for all meshes, and one's external service must not delay another's
         // denial. That cluster keeps its name, so only a new service can be without it.
         if is_listening && names::is_at_egress(name) {

@@ -194,5 +194,8 @@ fn interim_cluster(previous: Option<&Arc<Encoded>>, next: &Encoded) -> Arc<Encod
     }
 
     cluster.health_checks.clear();
-    Encoded::new(cluster, References { has_health_check: false, ..next.refs().clone() })
+    crate::envoy::finish_cluster(
+        cluster,
+        References { has_health_check: false, ..next.refs().clone() },
+    )
 }

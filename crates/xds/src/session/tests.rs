@@ -672,6 +672,39 @@ fn new_servers_of_an_egress_wait_for_its_permissions() {
 }
 
 #[test]
+fn reconnecting_egress_drops_previous_servers_only_if_its_rules_change() {
+    let name = names::at_egress("shop");
+    let mut desired = config("", &format!("listener>{name}"), "");
+    let cluster = Cluster { name: name.clone(), ..Default::default() };
+    let cluster = crate::envoy::finish_cluster(cluster, References::default());
+    desired.clusters.insert(name.as_str().into(), cluster.clone());
+    let listener = desired.listeners["listener"].version();
+
+    let versions_sent = |previous_listener: &str| {
+        let resume = |kind, name: &str, version: &str| DeltaDiscoveryRequest {
+            initial_resource_versions: [(name.to_owned(), version.to_owned())].into(),
+            ..subscribe(kind, &[])
+        };
+        let mut session = Session::new();
+        session.on_config(desired.clone(), at_version(1));
+        let mut responses = session.request(resume(Cds, &name, "previous@servers"));
+        responses.extend(session.request(resume(Lds, "listener", previous_listener)));
+
+        let mut versions = Vec::new();
+        while !responses.is_empty() {
+            let response = responses.remove(0);
+            responses.extend(session.request(ack(&response)));
+            versions.extend(response.resources.into_iter().map(|resource| resource.version));
+        }
+        assert!(session.is_current());
+        versions
+    };
+
+    assert_eq!(versions_sent(listener), [cluster.version()]);
+    assert_eq!(versions_sent("previous")[1..], [listener, cluster.version()]);
+}
+
+#[test]
 fn egress_keeps_warming_although_a_mesh_has_no_certificate() {
     let mut session = listening(with_health_checks("slow"));
     session.on_request(&subscribe(Sds, &["expired"])).unwrap();

@@ -141,9 +141,12 @@ fn truncate(world: &World, sets: &mut Sets, published: &PublishedCounts<'_>) -> 
         fair_order(all, QUANTUM_BYTES, |(mesh, tags)| (mesh.clone(), size(world, mesh, tags)));
 
     // A namespace can join every mesh, and must not get the share of each.
+    let of_pods = sets_of_pods(world);
     let mut by_namespace = BTreeMap::<String, usize>::new();
     let excess = Vec::from_iter(all.extract_if(.., |(mesh, tags)| {
-        let Some(namespace) = tags.get(labels::NAMESPACE) else { return false };
+        let namespace =
+            tags.get(labels::NAMESPACE).filter(|_| of_pods.contains(&Arc::as_ptr(tags)));
+        let Some(namespace) = namespace else { return false };
         let bytes = by_namespace.entry(namespace.clone()).or_default();
         *bytes += size(world, mesh, tags);
         *bytes > NAMESPACE_SHARE_BYTES
@@ -155,6 +158,20 @@ fn truncate(world: &World, sets: &mut Sets, published: &PublishedCounts<'_>) -> 
         sets.remove(set);
     });
     dropped.len()
+}
+
+/// Returns the tag sets that pods have. In any other, the writers of a mesh can name any namespace.
+fn sets_of_pods(world: &World) -> BTreeSet<*const Tags> {
+    let mut sets = BTreeSet::new();
+    for mesh in world.meshes.values() {
+        for instance in mesh.services().flat_map(|service| service.members.instances.values()) {
+            let dataplane = mesh.labels.get(&instance.dataplane);
+            if dataplane.is_some_and(|dataplane| dataplane.labels.contains_key(labels::POD_UID)) {
+                sets.insert(Arc::as_ptr(&instance.tags));
+            }
+        }
+    }
+    sets
 }
 
 /// Returns the tag sets of an ingress, by the mesh and name of their service.
@@ -226,6 +243,31 @@ mod tests {
             bytes <= MAX_AVAILABLE_SERVICES_BYTES && bytes > MAX_AVAILABLE_SERVICES_BYTES / 10 * 9,
             "{bytes}"
         );
+    }
+
+    #[test]
+    fn only_pods_use_the_share_of_their_namespace() {
+        let published = |label: &str| {
+            let meshes = ["default", "other"].map(|name| mesh(name).mtls("ca"));
+            let mut state = snapshot(meshes.map(|mesh| mesh.resource(Owner::Global, 1)));
+            for number in 0..1000 {
+                state.put(Arc::new(proxy(&format!("s-{number}"), 2)));
+            }
+            for number in 0..500 {
+                let name = format!("api-{number}");
+                let api = dataplane(&name).mesh("other").tag(SERVICE_TAG, &name);
+                let api = api.tag("a", &LONG.repeat(31));
+                let mut api = api.inbound(80).resource(Owner::zone("east"), 2);
+                api.labels.insert(labels::NAMESPACE.to_owned(), "shop".to_owned());
+                api.labels.insert(label.to_owned(), name);
+                state.put(Arc::new(api));
+            }
+
+            let available = available_services(&World::new("east", Loopback::Denied, &state));
+            available.services.iter().filter(|set| set.mesh == "other").count()
+        };
+        assert_eq!(published("app"), 500);
+        assert!(published(labels::POD_UID) < 400);
     }
 
     #[test]

@@ -5,14 +5,16 @@ use std::sync::{Arc, PoisonError};
 
 use higuma_model::spec::ZoneEgress;
 use higuma_model::{Key, Resource};
+use higuma_policy::services::ServiceKind;
 use higuma_policy::{Tags, subset_tags};
 
 use super::refresh::Stale;
 use super::service::{Health, Service};
 use super::sni_routes::{Fallback, SniRoute, all_subsets, subsets_by_sni};
 use super::subset::{
-    Endpoint, Endpoints, LAST_RESORT_EGRESS, Localities, Preference, remote_endpoints,
+    Endpoint, Endpoints, LAST_RESORT_EGRESS, Localities, Preference, ingresses_of, remote_sets,
 };
+use super::tag_index::TagIndex;
 use super::update::decode;
 use super::{MeshWorld, World};
 use crate::plan::Address;
@@ -101,14 +103,21 @@ impl Service {
         self.facts.is_remote || !self.facts.externals.is_empty()
     }
 
+    /// Returns the zone of a port of another zone's MeshService.
+    pub(crate) fn remote_zone(&self) -> Option<&Arc<str>> {
+        let port =
+            self.facts.port.as_ref().filter(|port| port.meta.kind == ServiceKind::MeshService)?;
+        port.meta.zone.as_ref().filter(|zone| **zone != self.settings.zone)
+    }
+
     /// Returns the routes through which an egress passes TLS to the ingresses of other zones.
     pub(crate) fn egress_routes(
         &self,
         preference: Option<Preference>,
         budget: &mut RouteBudget,
     ) -> Arc<[Arc<SniRoute>]> {
-        let full: Vec<_> =
-            self.remotes().flat_map(|it| &it.sets).map(|(tags, _)| &**tags).collect();
+        let remote_sets = Vec::from_iter(remote_sets(self));
+        let full = Vec::from_iter(remote_sets.iter().map(|set| set.tags));
         let request =
             RouteRequest { preference: preference.clone(), detail: budget.detail(self, &full) };
 
@@ -119,15 +128,17 @@ impl Service {
                 Detail::AllSubsets => all_subsets(self, &full),
                 Detail::ZoneSpecific { limit } => self.zone_specific_subsets(&full, limit),
             };
-            let routes = subsets_by_sni(self, subsets, &full).into_iter().map(|(sni, sets)| {
+            let index = TagIndex::new(&full);
+            let routes = subsets_by_sni(self, subsets, &index).into_iter().map(|(sni, sets)| {
                 let (sni, tags) = (Arc::<str>::from(sni), &sets[0]);
+                let matching =
+                    Vec::from_iter(index.matching(tags).map(|position| remote_sets[position]));
+                let localities = ingresses_of(self, tags, &matching, preference.as_ref());
                 let endpoints = Endpoints {
                     failover_threshold: preference.as_ref().map(|it| it.locality.threshold),
-                    ..Endpoints::new(sni.clone(), remote_endpoints(self, tags, preference.as_ref()))
+                    ..Endpoints::new(sni.clone(), localities)
                 };
-                let is_full = full
-                    .iter()
-                    .any(|all| all.len() == tags.len() + 1 && super::includes(all, tags));
+                let is_full = matching.iter().any(|set| set.tags.len() == tags.len() + 1);
                 let fallback = match request.detail {
                     Detail::AllSubsets if is_full => Fallback::new(self, tags, Health::Ready),
                     Detail::ZoneSpecific { .. } if tags.is_empty() && self.is_tag() => {

@@ -14,6 +14,7 @@ use imbl::{OrdMap, OrdSet};
 use super::affected::ServiceKey;
 use super::service::Service;
 use super::{MeshWorld, VipClaim, World};
+use crate::proxy::Problem;
 
 /// Maximum number of generated host names and ports of one service. Each is a listener.
 const MAX_HOSTS: usize = 256;
@@ -24,6 +25,8 @@ const MAX_EXTRA_HOSTS: usize = vip::MAX_VIPS;
 /// not with their product. A typical name takes 100 steps.
 const STEPS_PER_TAG_SET: usize = 4_000;
 const STEPS_PER_OUTBOUND: usize = 10_000;
+/// Each report of progress compares this many services with the VirtualOutbounds.
+const MAX_REPORTED_SERVICES: usize = 256;
 
 /// A host name and port that lead to a subset of a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +56,21 @@ impl HostClaim {
 impl Service {
     pub(super) fn extra_hosts(&self) -> usize {
         self.hosts.len().saturating_sub(GUARANTEED_HOSTS)
+    }
+}
+
+impl MeshWorld {
+    /// Returns the problems of the VirtualOutbounds that select a service that lacks some of its hosts.
+    pub(super) fn skipped_outbounds(&self) -> impl Iterator<Item = Problem> {
+        self.virtual_outbounds.iter().filter_map(|(key, outbound)| {
+            let mut services = self.lacking_hosts.iter().take(MAX_REPORTED_SERVICES);
+            let service = services.find(|service| outbound.may_select(service))?;
+            let message = format!(
+                "some host names of service {service:?} are omitted: a service can have {MAX_HOSTS}, a mesh \
+                 {MAX_EXTRA_HOSTS}, and their evaluation is limited; use fewer or simpler templates"
+            );
+            Some(Problem::skipped(key, message))
+        })
     }
 }
 
@@ -150,7 +168,8 @@ impl World {
         claimants
     }
 
-    pub(super) fn hosts_of(&self, mesh: &MeshWorld, service: &Service) -> Vec<Host> {
+    /// Gives a new service as many of its hosts as fit.
+    pub(super) fn add_hosts(&self, mesh: &MeshWorld, service: &mut Service) {
         let own = mesh.service(&service.name).map_or(0, |previous| previous.extra_hosts());
         let limit = MAX_HOSTS.min(GUARANTEED_HOSTS + own + MAX_EXTRA_HOSTS - mesh.extra_hosts);
 
@@ -168,12 +187,12 @@ impl World {
                 tags: Tags::new(),
             }));
 
-            add_virtual_hosts(mesh, service, limit, &mut hosts);
+            service.lacks_hosts = !add_virtual_hosts(mesh, service, limit, &mut hosts);
         }
         let mut hosts: Vec<_> = hosts.into_iter().take(limit).collect();
         // Of several subsets for one address, the one with the most tags is used.
         hosts.sort_by_key(|host| std::cmp::Reverse(host.tags.len()));
-        hosts
+        service.hosts = hosts;
     }
 
     /// Records the claims of a rebuilt service.
@@ -190,15 +209,16 @@ impl World {
 }
 
 /// Adds what the mesh's VirtualOutbounds yield for a service until its steps run out, and keeps the first `limit` hosts.
+/// Returns whether those are all.
 fn add_virtual_hosts(
     mesh: &MeshWorld,
     service: &Service,
     limit: usize,
     hosts: &mut BTreeSet<Host>,
-) {
+) -> bool {
     let outbounds = &mesh.virtual_outbounds;
     if outbounds.is_empty() {
-        return;
+        return true;
     }
 
     let external = service.facts.externals.iter().map(|external| &external.tags);
@@ -208,16 +228,20 @@ fn add_virtual_hosts(
     // The quota of VirtualOutbounds can be raised, and those of other services must not use these up.
     let candidates =
         Vec::from_iter(outbounds.values().filter(|outbound| outbound.may_select(&service.name)));
-    Steps(steps as u64).run(|| {
+    let evaluated = Steps(steps as u64).run(|| {
+        let mut is_complete = true;
         for outbound in candidates {
             for (name, port, tags) in tag_sets.iter().filter_map(|tags| outbound.apply(tags)) {
                 hosts.insert(Host { name: name.into(), port, tags });
                 if hosts.len() > limit {
                     hosts.pop_last();
+                    is_complete = false;
                 }
             }
         }
+        is_complete
     });
+    evaluated.unwrap_or(false)
 }
 
 fn claims(service: &Service) -> impl Iterator<Item = HostClaim> {

@@ -61,6 +61,8 @@ pub(crate) struct MeshWorld {
     pub(super) extra_ports: usize,
     /// The generated hosts that exceed what each service is guaranteed.
     pub(super) extra_hosts: usize,
+    /// The services that got only some of the hosts that VirtualOutbounds yield.
+    pub(super) lacking_hosts: OrdSet<Arc<str>>,
     /// Reference counts of the subsets that routes use as destinations.
     pub(super) route_subsets: OrdMap<(Arc<str>, Tags), usize>,
     /// Reference counts of the tag sets whose instances retries avoid.

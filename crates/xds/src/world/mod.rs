@@ -26,6 +26,7 @@ mod scope;
 mod service;
 mod sni_routes;
 mod subset;
+mod tag_index;
 mod traffic;
 mod update;
 
@@ -199,7 +200,8 @@ impl World {
         let trusts = self.meshes.values().flat_map(|mesh| mesh.skipped_trusts(&self.zone));
         let permissions =
             self.meshes.iter().flat_map(|(name, mesh)| mesh.skipped_permissions(name, &self.zone));
-        invalid.chain(trusts).chain(permissions)
+        let outbounds = self.meshes.values().flat_map(MeshWorld::skipped_outbounds);
+        invalid.chain(trusts).chain(permissions).chain(outbounds)
     }
 
     /// Returns a mesh's mTLS state. Proxies that accept or send mTLS need an

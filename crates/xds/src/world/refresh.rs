@@ -258,6 +258,10 @@ impl World {
         let Some(mesh) = self.meshes.get_mut(name) else { return };
         mesh.extra_hosts -= before.as_deref().map_or(0, Service::extra_hosts);
         mesh.extra_hosts += after.as_ref().map_or(0, Service::extra_hosts);
+        mesh.lacking_hosts.remove(service);
+        if after.as_ref().is_some_and(|after| after.lacks_hosts) {
+            mesh.lacking_hosts.insert(service.clone());
+        }
         match after {
             Some(after) => mesh.services.insert(service.clone(), Arc::new(after)),
             None => mesh.services.remove(service),
@@ -286,7 +290,7 @@ impl World {
         };
         service.add_externals(externals);
         service.egresses = egresses.filter(|_| service.facts.is_remote);
-        service.hosts = self.hosts_of(mesh, &service);
+        self.add_hosts(mesh, &mut service);
         Some(service)
     }
 }

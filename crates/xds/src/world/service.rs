@@ -107,6 +107,8 @@ pub(crate) struct Service {
     pub(crate) ports: Vec<u16>,
     /// Its host names other than those under `.mesh` that its tag implies.
     pub(crate) hosts: Vec<Host>,
+    /// Whether VirtualOutbounds would yield more `hosts` without their limits.
+    pub(super) lacks_hosts: bool,
     /// The tag sets whose instances retries avoid, and that endpoints are therefore labeled with.
     pub(crate) omitted_hosts: OrdMap<Tags, usize>,
     /// Cached subsets: the whole service and those that routes select. Others are built on demand.
@@ -250,6 +252,7 @@ impl ServiceDiff {
             any: for_clients
                 || sni_routes
                 || (&before.members, &before.egresses) != (&after.members, &after.egresses)
+                || before.lacks_hosts != after.lacks_hosts
                 || before.omitted_hosts != after.omitted_hosts,
             for_clients,
             sni_routes,
@@ -290,6 +293,7 @@ impl Service {
             members,
             facts: Arc::default(),
             hosts: Vec::new(),
+            lacks_hosts: false,
             omitted_hosts,
             subsets: all.map(|tags| (tags, OnceLock::new())).collect(),
             sni_routes: OnceLock::new(),

@@ -12,8 +12,9 @@ use higuma_model::Key;
 use higuma_model::spec::{SERVICE_TAG, Tags};
 use higuma_policy::subset_tags;
 
-use super::service::{Health, Instance, Service, includes};
+use super::service::{Health, Instance, Service};
 use super::subset::{Endpoints, compact_priorities, instances, local_endpoints};
+use super::tag_index::TagIndex;
 use crate::names;
 use crate::proxy::Problem;
 
@@ -87,10 +88,10 @@ pub(super) fn sni_routes(service: &Service) -> Arc<[Arc<SniRoute>]> {
     for (id, instance) in service.members.instances.iter().filter(|(_, instance)| instance.ready) {
         by_set.entry(Arc::as_ptr(&instance.tags)).or_default().push((id, instance));
     }
-    let groups =
-        Vec::from_iter(full.iter().filter_map(|tags| by_set.get(&std::ptr::from_ref(*tags))));
+    let groups = Vec::from_iter(full.iter().map(|tags| by_set.get(&std::ptr::from_ref(*tags))));
 
-    let by_sni = subsets_by_sni(service, all_subsets(service, &full), &full);
+    let index = TagIndex::new(&full);
+    let by_sni = subsets_by_sni(service, all_subsets(service, &full), &index);
     let is_combination = |sets: &[Tags]| sets[0].len() > 1 && service.shares_subset(&sets[0]);
     let combinations = by_sni.values().filter(|sets| is_combination(sets)).count();
     let share = COMBINATIONS_PER_INSTANCE * service.members.instances.len() / combinations.max(1);
@@ -98,9 +99,14 @@ pub(super) fn sni_routes(service: &Service) -> Arc<[Arc<SniRoute>]> {
     let mut routes = Vec::new();
     for (sni, sets) in by_sni {
         let limit = if is_combination(&sets) { share.max(MIN_ENDPOINTS) } else { usize::MAX };
-        let matching =
-            groups.iter().filter(|group| sets.iter().any(|tags| includes(&group[0].1.tags, tags)));
-        let mut selected = Vec::from_iter(matching.copied().flatten().take(limit));
+        let mut positions = BTreeSet::new();
+        for tags in &sets {
+            let ready = index.matching(tags).filter(|position| groups[*position].is_some());
+            positions.extend(ready.take(limit));
+        }
+
+        let matching = positions.into_iter().filter_map(|position| groups[position]);
+        let mut selected = Vec::from_iter(matching.flatten().take(limit));
         selected.sort_by_key(|(id, _)| id);
 
         let selected = selected.into_iter().map(|(_, instance)| *instance);
@@ -125,10 +131,10 @@ pub(super) fn all_subsets(service: &Service, full: &[&Tags]) -> BTreeSet<Tags> {
 pub(super) fn subsets_by_sni(
     service: &Service,
     sets: BTreeSet<Tags>,
-    full: &[&Tags],
+    full: &TagIndex<'_>,
 ) -> BTreeMap<String, Vec<Tags>> {
     let mut by_sni = BTreeMap::<String, Vec<Tags>>::new();
-    for tags in sets.into_iter().filter(|tags| full.iter().any(|set| includes(set, tags))) {
+    for tags in sets.into_iter().filter(|tags| full.matching(tags).next().is_some()) {
         let sni = names::sni(&service.settings.mesh, &service.name, &tags).to_ascii_lowercase();
         by_sni.entry(sni).or_default().push(tags);
     }

@@ -70,7 +70,7 @@ impl Endpoints {
         }
     }
 
-    fn copy(&self, name: Arc<str>) -> Self {
+    pub(crate) fn copy(&self, name: Arc<str>) -> Self {
         Self {
             labels: self.labels.clone(),
             failover_threshold: self.failover_threshold,
@@ -292,18 +292,39 @@ impl RemoteZone {
     }
 }
 
+/// A tag set behind an ingress of another zone.
+#[derive(Clone, Copy)]
+pub(super) struct RemoteSet<'a> {
+    remote: &'a RemoteEndpoints,
+    pub(super) tags: &'a Tags,
+    instances: u32,
+}
+
+/// Returns the tag sets of a service in other zones, grouped by ingress.
+pub(super) fn remote_sets(service: &Service) -> impl Iterator<Item = RemoteSet<'_>> {
+    service.remotes().flat_map(|remote| {
+        remote.sets.iter().map(|(tags, instances)| RemoteSet {
+            remote,
+            tags,
+            instances: *instances,
+        })
+    })
+}
+
 /// Returns the other zones with matching instances. Reports addresses used by more than one zone.
 fn remote_zones(
     service: &Service,
-    tags: &Tags,
+    matching: &[RemoteSet<'_>],
     local: &Instances,
     problems: &mut Vec<Problem>,
 ) -> BTreeMap<Arc<str>, RemoteZone> {
     let mut zones = BTreeMap::<Arc<str>, RemoteZone>::new();
     let mut owners: BTreeMap<(IpAddr, u16), Arc<str>> =
         local.keys().map(|addr| (*addr, service.settings.zone.clone())).collect();
-    for remote in service.remotes() {
-        let Some(instances) = remote_instance_count(remote, tags) else { continue };
+    for sets in matching.chunk_by(|a, b| std::ptr::eq(a.remote, b.remote)) {
+        let remote = sets[0].remote;
+        let instances: u64 =
+            if remote.silent { 0 } else { sets.iter().map(|set| u64::from(set.instances)).sum() };
         for addr in remote.addresses.iter().map(|address| (*address, remote.port)) {
             let owner = owners.entry(addr).or_insert_with(|| remote.zone.clone());
             if *owner != remote.zone {
@@ -334,7 +355,8 @@ fn endpoints(
     let ready = service.members.instances.values().filter(|instance| instance.ready);
     let local =
         instances(service, ready.filter(|instance| includes(&instance.tags, tags)), problems);
-    let (remote, scale) = remote_localities(service, tags, preference, &local, problems);
+    let matching = matching_sets(service, tags);
+    let (remote, scale) = remote_localities(service, tags, &matching, preference, &local, problems);
     let mut localities = local_endpoints(service, &local, scale);
     if let Some((preference, endpoints)) =
         preference.zip(localities.get_mut(&(PRIMARY, service.settings.zone.clone())))
@@ -352,8 +374,23 @@ pub(crate) fn remote_endpoints(
     tags: &Tags,
     preference: Option<&Preference>,
 ) -> Localities {
+    ingresses_of(service, tags, &matching_sets(service, tags), preference)
+}
+
+fn matching_sets<'a>(service: &'a Service, tags: &Tags) -> Vec<RemoteSet<'a>> {
+    remote_sets(service).filter(|set| includes(set.tags, tags)).collect()
+}
+
+/// Like [`remote_endpoints`], given the sets that include `tags`.
+pub(super) fn ingresses_of(
+    service: &Service,
+    tags: &Tags,
+    matching: &[RemoteSet<'_>],
+    preference: Option<&Preference>,
+) -> Localities {
     compact_priorities(
-        remote_localities(service, tags, preference, &Instances::new(), &mut Vec::new()).0,
+        remote_localities(service, tags, matching, preference, &Instances::new(), &mut Vec::new())
+            .0,
     )
 }
 
@@ -361,12 +398,13 @@ pub(crate) fn remote_endpoints(
 fn remote_localities(
     service: &Service,
     tags: &Tags,
+    matching: &[RemoteSet<'_>],
     preference: Option<&Preference>,
     local: &Instances,
     problems: &mut Vec<Problem>,
 ) -> (Localities, u64) {
     let mut zones = match has_sni(service, tags) {
-        true => remote_zones(service, tags, local, problems),
+        true => remote_zones(service, matching, local, problems),
         false => BTreeMap::new(),
     };
     let priority = |zone: &str| match preference {
@@ -409,13 +447,6 @@ pub(super) fn compact_priorities(localities: Localities) -> Localities {
     let ranks: BTreeMap<u32, u32> = used.into_iter().zip(0..).collect();
     let ranked = localities.into_iter();
     ranked.map(|((priority, zone), endpoints)| ((ranks[&priority], zone), endpoints)).collect()
-}
-
-/// Counts the confirmed matching instances behind an ingress. Returns `None` if no tag set matches.
-fn remote_instance_count(remote: &RemoteEndpoints, tags: &Tags) -> Option<u64> {
-    let sets = remote.sets.iter().filter(|(set, _)| includes(set, tags));
-    let instances = sets.map(|(_, instances)| u64::from(*instances)).reduce(u64::saturating_add)?;
-    Some(if remote.silent { 0 } else { instances })
 }
 
 fn least_common_multiple(a: u64, b: u64) -> u64 {

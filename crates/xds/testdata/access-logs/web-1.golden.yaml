@@ -51,6 +51,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: api{mesh=default}
     type: EDS
     typedExtensionProtocolOptions:
@@ -203,6 +204,14 @@ listeners:
             initialFetchTimeout: 0s
             resourceApiVersion: V3
           typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+        name: inbound:10.0.0.1:8080|envoy.filters.network.set_filter_state
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
           - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
         name: inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy
       name: mtls-0
@@ -228,6 +237,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector
@@ -431,6 +442,28 @@ filters:
       "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
       rules: {}
       statPrefix: inbound_10_0_0_1_8080.
+  "inbound:10.0.0.1:8080|envoy.filters.network.set_filter_state":
+    name: inbound:10.0.0.1:8080|envoy.filters.network.set_filter_state
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+      onDownstreamTlsHandshake:
+      - factoryKey: envoy.string
+        formatString:
+          textFormatSource:
+            inlineString: ",%DOWNSTREAM_PEER_URI_SAN%,"
+        objectKey: higuma_uris
+      - formatString:
+          formatters:
+          - name: envoy.formatter.cel
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.formatter.cel.v3.Cel
+              celConfig:
+                enableStringConversion: true
+          omitEmptyValues: true
+          textFormatSource:
+            inlineString: "%CEL(false?'':'no-backend|')%"
+        objectKey: envoy.tcp_proxy.cluster
+        skipIfEmpty: true
   "inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy":
     name: inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy
     typedConfig:
@@ -455,7 +488,9 @@ filters:
       cluster: application|10.0.0.1:8081|tcp
       idleTimeout: 0s
       maxConnectAttempts: 5
+      maxEarlyDataBytes: 0
       statPrefix: application_10_0_0_1_8081_tcp
+      upstreamConnectMode: ON_DOWNSTREAM_TLS_HANDSHAKE
 secrets:
 - identity_cert:secret:default
 - mesh_ca:secret:default

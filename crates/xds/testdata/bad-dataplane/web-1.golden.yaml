@@ -154,6 +154,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: nobody{mesh=default}
     type: EDS
     typedExtensionProtocolOptions:
@@ -361,6 +362,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector
@@ -421,6 +424,14 @@ listeners:
             initialFetchTimeout: 0s
             resourceApiVersion: V3
           typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+        name: inbound:10.0.0.1:8082|envoy.filters.network.set_filter_state
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
           - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
         name: inbound:10.0.0.1:8082|envoy.filters.network.tcp_proxy
       name: mtls-0
@@ -446,6 +457,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector
@@ -638,6 +651,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector
@@ -777,6 +792,10 @@ filters:
             principals:
             - any: true
       statPrefix: inbound_10_0_0_1_8082.
+  "inbound:10.0.0.1:8082|envoy.filters.network.set_filter_state":
+    name: inbound:10.0.0.1:8082|envoy.filters.network.set_filter_state
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
   "inbound:10.0.0.1:8082|envoy.filters.network.tcp_proxy":
     name: inbound:10.0.0.1:8082|envoy.filters.network.tcp_proxy
     typedConfig:
@@ -784,7 +803,9 @@ filters:
       cluster: application|10.0.0.1:8081|tcp
       idleTimeout: 0s
       maxConnectAttempts: 5
+      maxEarlyDataBytes: 0
       statPrefix: application_10_0_0_1_8081_tcp
+      upstreamConnectMode: ON_DOWNSTREAM_TLS_HANDSHAKE
 secrets:
 - identity_cert:secret:default
 - mesh_ca:secret:default

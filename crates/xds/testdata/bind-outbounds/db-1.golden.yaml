@@ -51,6 +51,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: Api{mesh=default}
     type: EDS
     typedExtensionProtocolOptions:
@@ -152,6 +153,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: db{mesh=default}
     type: EDS
     typedExtensionProtocolOptions:
@@ -228,6 +230,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: far{mesh=default}
     type: EDS
     typedExtensionProtocolOptions:
@@ -305,6 +308,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: web{mesh=default}
     type: EDS
     typedExtensionProtocolOptions:
@@ -426,6 +430,14 @@ listeners:
             initialFetchTimeout: 0s
             resourceApiVersion: V3
           typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+        name: inbound:10.0.0.3:5432|envoy.filters.network.set_filter_state
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
           - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
         name: inbound:10.0.0.3:5432|envoy.filters.network.tcp_proxy
       name: mtls-0
@@ -451,6 +463,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector
@@ -965,6 +979,28 @@ filters:
       "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
       rules: {}
       statPrefix: inbound_10_0_0_3_5432.
+  "inbound:10.0.0.3:5432|envoy.filters.network.set_filter_state":
+    name: inbound:10.0.0.3:5432|envoy.filters.network.set_filter_state
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+      onDownstreamTlsHandshake:
+      - factoryKey: envoy.string
+        formatString:
+          textFormatSource:
+            inlineString: ",%DOWNSTREAM_PEER_URI_SAN%,"
+        objectKey: higuma_uris
+      - formatString:
+          formatters:
+          - name: envoy.formatter.cel
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.formatter.cel.v3.Cel
+              celConfig:
+                enableStringConversion: true
+          omitEmptyValues: true
+          textFormatSource:
+            inlineString: "%CEL(false?'':'no-backend|')%"
+        objectKey: envoy.tcp_proxy.cluster
+        skipIfEmpty: true
   "inbound:10.0.0.3:5432|envoy.filters.network.tcp_proxy":
     name: inbound:10.0.0.3:5432|envoy.filters.network.tcp_proxy
     typedConfig:
@@ -972,7 +1008,9 @@ filters:
       cluster: application|10.0.0.3:5433|tcp
       idleTimeout: 0s
       maxConnectAttempts: 5
+      maxEarlyDataBytes: 0
       statPrefix: application_10_0_0_3_5433_tcp
+      upstreamConnectMode: ON_DOWNSTREAM_TLS_HANDSHAKE
   "outbound:db":
     name: outbound:db
     typedConfig:

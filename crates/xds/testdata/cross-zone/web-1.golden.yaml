@@ -51,6 +51,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: api{mesh=default}
     type: EDS
     typedExtensionProtocolOptions:
@@ -129,6 +130,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: api{mesh=default,version=v1}
     type: EDS
     typedExtensionProtocolOptions:
@@ -241,6 +243,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: db{mesh=default}
     type: EDS
     typedExtensionProtocolOptions:
@@ -318,6 +321,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: gone{mesh=default}
     type: EDS
     typedExtensionProtocolOptions:
@@ -597,6 +601,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector

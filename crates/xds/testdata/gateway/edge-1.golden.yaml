@@ -52,6 +52,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: api{mesh=default,version=v1}
     type: EDS
     typedExtensionProtocolOptions:

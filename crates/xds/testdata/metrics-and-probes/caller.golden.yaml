@@ -51,6 +51,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: api{mesh=default}
     type: EDS
     typedExtensionProtocolOptions:

@@ -296,6 +296,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     - filters:
       - name: envoy.filters.network.http_connection_manager

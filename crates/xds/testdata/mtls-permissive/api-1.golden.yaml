@@ -111,6 +111,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: db{mesh=default}
     type: EDS
     typedExtensionProtocolOptions:
@@ -213,6 +214,14 @@ listeners:
             initialFetchTimeout: 0s
             resourceApiVersion: V3
           typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+        name: inbound:10.0.0.1:5432|envoy.filters.network.set_filter_state
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
           - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
         name: inbound:10.0.0.1:5432|envoy.filters.network.tcp_proxy
       name: mtls-0
@@ -238,6 +247,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     - filters:
       - configDiscovery:
@@ -457,6 +468,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -694,6 +707,10 @@ filters:
             principals:
             - any: true
       statPrefix: inbound_10_0_0_1_5432.
+  "inbound:10.0.0.1:5432|envoy.filters.network.set_filter_state":
+    name: inbound:10.0.0.1:5432|envoy.filters.network.set_filter_state
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
   "inbound:10.0.0.1:5432|envoy.filters.network.tcp_proxy":
     name: inbound:10.0.0.1:5432|envoy.filters.network.tcp_proxy
     typedConfig:
@@ -701,7 +718,9 @@ filters:
       cluster: application|10.0.0.1:15432|tcp
       idleTimeout: 0s
       maxConnectAttempts: 5
+      maxEarlyDataBytes: 0
       statPrefix: application_10_0_0_1_15432_tcp
+      upstreamConnectMode: ON_DOWNSTREAM_TLS_HANDSHAKE
   "outbound:db":
     name: outbound:db
     typedConfig:

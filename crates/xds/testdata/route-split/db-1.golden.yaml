@@ -72,6 +72,14 @@ listeners:
             initialFetchTimeout: 0s
             resourceApiVersion: V3
           typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+        name: inbound:10.0.0.4:5432|envoy.filters.network.set_filter_state
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
           - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
         name: inbound:10.0.0.4:5432|envoy.filters.network.tcp_proxy
       name: mtls-0
@@ -97,6 +105,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector
@@ -123,6 +133,10 @@ filters:
             principals:
             - any: true
       statPrefix: inbound_10_0_0_4_5432.
+  "inbound:10.0.0.4:5432|envoy.filters.network.set_filter_state":
+    name: inbound:10.0.0.4:5432|envoy.filters.network.set_filter_state
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
   "inbound:10.0.0.4:5432|envoy.filters.network.tcp_proxy":
     name: inbound:10.0.0.4:5432|envoy.filters.network.tcp_proxy
     typedConfig:
@@ -130,7 +144,9 @@ filters:
       cluster: application|10.0.0.4:5433|tcp
       idleTimeout: 0s
       maxConnectAttempts: 5
+      maxEarlyDataBytes: 0
       statPrefix: application_10_0_0_4_5433_tcp
+      upstreamConnectMode: ON_DOWNSTREAM_TLS_HANDSHAKE
 secrets:
 - identity_cert:secret:default
 - mesh_ca:secret:default

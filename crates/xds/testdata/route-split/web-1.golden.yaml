@@ -52,6 +52,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: api{mesh=default,version=v2}
     type: EDS
     typedExtensionProtocolOptions:
@@ -129,6 +130,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: api{mesh=default,version=v1}
     type: EDS
     typedExtensionProtocolOptions:
@@ -240,6 +242,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: db-new{mesh=default}
     type: EDS
     typedExtensionProtocolOptions:
@@ -317,6 +320,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: db{mesh=default,version=v1}
     type: EDS
     typedExtensionProtocolOptions:
@@ -560,6 +564,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector

@@ -52,6 +52,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: api{kuma.io/zone=west,mesh=default,version=v2}
     type: EDS
     typedExtensionProtocolOptions:
@@ -305,6 +306,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector

@@ -97,6 +97,14 @@ listeners:
             initialFetchTimeout: 0s
             resourceApiVersion: V3
           typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+        name: inbound:10.0.0.2:5432|envoy.filters.network.set_filter_state
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
           - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
         name: inbound:10.0.0.2:5432|envoy.filters.network.tcp_proxy
       name: mtls-0
@@ -122,6 +130,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector
@@ -182,6 +192,14 @@ listeners:
             initialFetchTimeout: 0s
             resourceApiVersion: V3
           typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+        name: inbound:10.0.0.2:8000|envoy.filters.network.set_filter_state
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
           - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
         name: inbound:10.0.0.2:8000|envoy.filters.network.tcp_proxy
       name: mtls-0
@@ -207,6 +225,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector
@@ -227,6 +247,28 @@ filters:
       "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
       rules: {}
       statPrefix: inbound_10_0_0_2_5432.
+  "inbound:10.0.0.2:5432|envoy.filters.network.set_filter_state":
+    name: inbound:10.0.0.2:5432|envoy.filters.network.set_filter_state
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+      onDownstreamTlsHandshake:
+      - factoryKey: envoy.string
+        formatString:
+          textFormatSource:
+            inlineString: ",%DOWNSTREAM_PEER_URI_SAN%,"
+        objectKey: higuma_uris
+      - formatString:
+          formatters:
+          - name: envoy.formatter.cel
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.formatter.cel.v3.Cel
+              celConfig:
+                enableStringConversion: true
+          omitEmptyValues: true
+          textFormatSource:
+            inlineString: "%CEL(false?'':'no-backend|')%"
+        objectKey: envoy.tcp_proxy.cluster
+        skipIfEmpty: true
   "inbound:10.0.0.2:5432|envoy.filters.network.tcp_proxy":
     name: inbound:10.0.0.2:5432|envoy.filters.network.tcp_proxy
     typedConfig:
@@ -234,7 +276,9 @@ filters:
       cluster: application|10.0.0.2:5433|tcp
       idleTimeout: 0s
       maxConnectAttempts: 5
+      maxEarlyDataBytes: 0
       statPrefix: application_10_0_0_2_5433_tcp
+      upstreamConnectMode: ON_DOWNSTREAM_TLS_HANDSHAKE
   "inbound:10.0.0.2:8000|envoy.filters.network.rbac":
     name: inbound:10.0.0.2:8000|envoy.filters.network.rbac
     typedConfig:
@@ -249,6 +293,28 @@ filters:
                 principalName:
                   exact: spiffe://default/web
       statPrefix: inbound_10_0_0_2_8000.
+  "inbound:10.0.0.2:8000|envoy.filters.network.set_filter_state":
+    name: inbound:10.0.0.2:8000|envoy.filters.network.set_filter_state
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+      onDownstreamTlsHandshake:
+      - factoryKey: envoy.string
+        formatString:
+          textFormatSource:
+            inlineString: ",%DOWNSTREAM_PEER_URI_SAN%,"
+        objectKey: higuma_uris
+      - formatString:
+          formatters:
+          - name: envoy.formatter.cel
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.formatter.cel.v3.Cel
+              celConfig:
+                enableStringConversion: true
+          omitEmptyValues: true
+          textFormatSource:
+            inlineString: "%CEL(string(filter_state.higuma_uris).contains(',spiffe://default/web,')?'':'no-backend|')%"
+        objectKey: envoy.tcp_proxy.cluster
+        skipIfEmpty: true
   "inbound:10.0.0.2:8000|envoy.filters.network.tcp_proxy":
     name: inbound:10.0.0.2:8000|envoy.filters.network.tcp_proxy
     typedConfig:
@@ -256,7 +322,9 @@ filters:
       cluster: application|10.0.0.2:80|tcp
       idleTimeout: 0s
       maxConnectAttempts: 5
+      maxEarlyDataBytes: 0
       statPrefix: application_10_0_0_2_80_tcp
+      upstreamConnectMode: ON_DOWNSTREAM_TLS_HANDSHAKE
 secrets:
 - identity_cert:secret:default
 - mesh_ca:secret:default

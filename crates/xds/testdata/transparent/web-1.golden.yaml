@@ -52,6 +52,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: a640d66c467bd061c.any.8080.default.mzms
     type: EDS
     typedExtensionProtocolOptions:
@@ -129,6 +130,7 @@ clusters:
             sdsConfig:
               ads: {}
               resourceApiVersion: V3
+        maxSessionKeys: 0
         sni: api{mesh=default}
     type: EDS
     typedExtensionProtocolOptions:
@@ -347,6 +349,14 @@ listeners:
             initialFetchTimeout: 0s
             resourceApiVersion: V3
           typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+        name: inbound:10.0.0.1:8080|envoy.filters.network.set_filter_state
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
           - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
         name: inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy
       name: mtls-0
@@ -372,6 +382,8 @@ listeners:
               sdsConfig:
                 ads: {}
                 resourceApiVersion: V3
+          disableStatefulSessionResumption: true
+          disableStatelessSessionResumption: true
           requireClientCertificate: true
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector
@@ -571,6 +583,28 @@ filters:
       "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
       rules: {}
       statPrefix: inbound_10_0_0_1_8080.
+  "inbound:10.0.0.1:8080|envoy.filters.network.set_filter_state":
+    name: inbound:10.0.0.1:8080|envoy.filters.network.set_filter_state
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+      onDownstreamTlsHandshake:
+      - factoryKey: envoy.string
+        formatString:
+          textFormatSource:
+            inlineString: ",%DOWNSTREAM_PEER_URI_SAN%,"
+        objectKey: higuma_uris
+      - formatString:
+          formatters:
+          - name: envoy.formatter.cel
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.formatter.cel.v3.Cel
+              celConfig:
+                enableStringConversion: true
+          omitEmptyValues: true
+          textFormatSource:
+            inlineString: "%CEL(false?'':'no-backend|')%"
+        objectKey: envoy.tcp_proxy.cluster
+        skipIfEmpty: true
   "inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy":
     name: inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy
     typedConfig:
@@ -578,7 +612,9 @@ filters:
       cluster: application|10.0.0.1:8080|tcp
       idleTimeout: 0s
       maxConnectAttempts: 5
+      maxEarlyDataBytes: 0
       statPrefix: application_10_0_0_1_8080_tcp
+      upstreamConnectMode: ON_DOWNSTREAM_TLS_HANDSHAKE
   "outbound:MeshMultiZoneService/any:8080":
     name: outbound:MeshMultiZoneService/any:8080
     typedConfig:

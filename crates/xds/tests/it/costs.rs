@@ -199,14 +199,44 @@ fn namespace_pays_for_the_pods_of_its_headless_services() {
     assert_eq!(skipped(&large), ["api-0"]);
 }
 
+fn pod_with_id(number: usize) -> Value {
+    let mut pod = pod(number);
+    pod["networking"]["inbound"][0]["tags"]["id"] = json!(format!("{number:0>60}"));
+    pod
+}
+
+#[test]
+fn ingress_does_not_compare_all_tag_sets_with_each_other() {
+    let steps = |pods: usize| {
+        let mut remaining = Steps(1 << 40);
+        remaining
+            .run(|| configure_zone_proxy(Kind::ZoneIngress, (1..pods).map(pod_with_id)))
+            .unwrap();
+        (1 << 40) - remaining.0
+    };
+    assert!(steps(1000) < 5 * steps(250));
+}
+
+#[test]
+fn omitted_host_names_are_reported() {
+    let skipped = |pods: usize| {
+        let parameters = json!([{"name": "id"}, {"name": "s", "tagKey": "kuma.io/service"}]);
+        let outbound = json!({
+            "type": "VirtualOutbound", "mesh": "default", "name": "by-id",
+            "selectors": [{"match": {"kuma.io/service": SERVICE}}],
+            "conf": {"host": "{{.id}}.mesh", "port": "80", "parameters": parameters},
+        });
+        let world = world((1..=pods).map(pod_with_id).chain([outbound]));
+        Vec::from_iter(world.skipped().map(|problem| problem.key.name().to_owned()))
+    };
+    assert_eq!(skipped(256), [""; 0]);
+    assert_eq!(skipped(257), ["by-id"]);
+}
+
 #[test]
 fn host_name_templates_are_not_multiplied_by_tag_sets() {
     let steps = |outbounds: usize| {
-        let pods = (1..500).map(|number| {
-            let mut pod = pod(number);
-            pod["networking"]["inbound"][0]["tags"]["id"] = json!(format!("{number:0>60}"));
-            pod
-        });
+        let pods = (1..500).map(pod_with_id);
         // The labels of these names are too long.
         let parameters = json!([{"name": "id"}, {"name": "s", "tagKey": "kuma.io/service"}]);
         let outbounds = (0..outbounds).map(|number| {
@@ -935,6 +965,18 @@ fn undoing_an_unconfirmed_move_keeps_the_permissions_of_both_servers() {
     assert_eq!(move_to("192.0.2.1", "alice"), ["alice"]);
     assert_eq!(move_to("192.0.2.2", "carol"), ["alice", "carol"]);
     assert_eq!(move_to("192.0.2.1", "alice"), ["alice", "carol"]);
+}
+
+#[test]
+fn long_tags_do_not_lengthen_the_cluster_names_of_an_egress() {
+    let tags = json!({"kuma.io/service": "partner", "a": "a".repeat(250), "b": "b".repeat(250)});
+    let service = json!({
+        "type": "ExternalService", "mesh": "default", "name": "partner",
+        "tags": tags, "networking": {"address": "192.0.2.1:80"},
+    });
+    let clusters = configure_zone_proxy(Kind::ZoneEgress, [service]).config.clusters;
+    assert_eq!(clusters.len(), 2);
+    assert!(clusters.keys().all(|name| name.len() < 255));
 }
 
 #[test]

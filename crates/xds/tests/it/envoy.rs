@@ -64,7 +64,7 @@ pub(crate) fn bootstrap(golden: &Json, secrets: Vec<Json>) -> Json {
     let filters = part("filters").into_iter().enumerate().map(|(i, (name, filter))| {
         let mut filters = vec![filter];
         // A chain must end in a terminal filter.
-        if name.ends_with("rbac") {
+        if name.ends_with("rbac") || name.ends_with("set_filter_state") {
             filters.push(json!({"name": "echo", "typedConfig": {"@type": ECHO}}));
         }
         json!({"name": format!("{name} by ECDS"), "filterChains": [{"filters": filters}],

@@ -125,7 +125,14 @@ pub(crate) fn plan(
         };
         match connected.get(key).filter(|proxy| covers(proxy)) {
             Some(proxy) if !planner.holds(key, proxy) => {}
-            Some(proxy) if proxy.leaving => planner.deregister(key),
+            Some(proxy) if proxy.leaving => {
+                // If another replica registers the proxy afterwards, this one must not delete it again.
+                planner
+                    .plan
+                    .claims
+                    .extend(planner.is_registered(key).then(|| (key.clone(), proxy.stream)));
+                planner.deregister(key);
+            }
             Some(proxy) => {
                 planner.state.absences.remove(key);
                 if key.kind() != Kind::ZoneIngress {
@@ -202,7 +209,7 @@ fn changed_proxies(
 
 /// Returns the proxy that a stored resource represents. This defines which proxies exist, not what
 /// their plans depend on.
-fn proxy_of(key: &Key) -> Option<Key> {
+pub(super) fn proxy_of(key: &Key) -> Option<Key> {
     match key.kind() {
         kind if kind.is_proxy() => Some(key.clone()),
         Kind::Presence => Presence::proxy(key),

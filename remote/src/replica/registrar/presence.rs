@@ -57,6 +57,9 @@ impl Planner<'_> {
         if self.put("", record.name(), &presence) {
             self.require_unchanged(record);
             self.plan.claims.push((key.clone(), proxy.stream));
+        } else {
+            // The plan that wrote it may have failed for another proxy.
+            self.state.claimed.insert(key.clone(), proxy.stream);
         }
     }
 

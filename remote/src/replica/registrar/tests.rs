@@ -109,3 +109,19 @@ async fn splits_large_proxies_and_skips_oversized() {
     assert_eq!(versions.len(), 3, "two of them exceed a KDS batch");
     zone.store.shutdown().await;
 }
+
+#[tokio::test]
+async fn conflict_of_one_proxy_does_not_hold_up_the_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let zone = zone(dir.path()).await;
+    let contested = Key::new(Kind::Dataplane, "default", "contested");
+    let version = write(&zone, &[], vec![put("contested", 1)]).await.unwrap();
+
+    let operations = vec![put("contested", 2), put("other", 1)];
+    assert!(write(&zone, &[Check::Absent(contested.clone())], operations).await.is_err());
+
+    let snapshot = zone.store.snapshot();
+    assert_eq!(snapshot.get(&contested).map(|stored| stored.version), version);
+    assert_eq!(snapshot.iter().count(), 2);
+    zone.store.shutdown().await;
+}

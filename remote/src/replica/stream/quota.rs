@@ -84,11 +84,8 @@ impl ProxyStream {
         let Some(QueuedPlan { job, reduction, .. }) = self.queued.take() else { return Ok(()) };
         let in_effect = std::mem::replace(&mut self.proxy.reduction, reduction);
 
-        let generated = run_blocking(|| {
-            pods::check_current(&self.zone, self.verified.principal())?;
-            Ok::<_, Status>(self.generate(turn.limits))
-        })?;
-        if let Err(error) = generated {
+        pods::check_current(&self.zone, self.verified.principal())?;
+        if let Err(error) = self.generate(turn.limits) {
             let tried = std::mem::replace(&mut self.proxy.reduction, in_effect);
             match error {
                 TooExpensive::Interrupted(_) if job == Job::Plan => {

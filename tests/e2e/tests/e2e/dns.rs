@@ -83,6 +83,11 @@ async fn check_other_domains(lab: &Lab) -> Result<()> {
 
     assert_eq!(instance(lab, "web", "billing.default.test").await?, "billing");
     curl(lab, "web", "billing.other.test").exits(CURL_RESOLVE_FAILED).await?;
+
+    // Envoy needs the real address of an external server, and this name has none.
+    let external = "{type: ExternalService, name: pay, tags: {kuma.io/service: pay}, networking: {address: 'pay.test:80'}}";
+    lab.apply(external).await?;
+    curl(lab, "web", "pay.test").exits(CURL_RESOLVE_FAILED).await?;
     Ok(())
 }
 

@@ -650,12 +650,13 @@ async fn mesh_cannot_take_all_files_of_the_egress() -> Result<()> {
     lab.finish()
 }
 
-/// Moves an external service while `web` loses and then regains access.
-async fn move_with_permissions(protocol: &str) -> Result<()> {
-    let with_egress = format!("{MTLS_MESH}routing: {{zoneEgress: true}}");
-    let topology = one_zone().egress("east").manifests(&[&with_egress, ALLOW_ALL]);
+/// Moves an external service while `web` loses and then regains access. `proxy` connects to its servers.
+async fn move_with_permissions(protocol: &str, proxy: &str) -> Result<()> {
+    let mesh = format!("{MTLS_MESH}routing: {{zoneEgress: {}}}", proxy == "egress-east");
+    let topology = one_zone().egress("east").manifests(&[&mesh, ALLOW_ALL]);
     let lab = Lab::loopback(topology.workload("east", Workload::new("vault"))).await?;
-    let public = partner(&lab.local("api", port::APP)?.address.to_string(), protocol);
+    let public_address = lab.local("api", port::APP)?.address.to_string();
+    let public = partner(&public_address, protocol);
     let private = partner(&lab.local("vault", port::APP)?.address.to_string(), protocol);
 
     // Envoy keeps the previous servers until the first check of the new ones, which the jitter delays.
@@ -675,13 +676,32 @@ async fn move_with_permissions(protocol: &str) -> Result<()> {
     };
     let operate = async {
         let closed = format!("{private}\n---\n{}", allow("allow-all", "nobody"));
+        let open = format!("{public}\n---\n{ALLOW_ALL}");
         // Without a wait, the move is undone before Envoy confirms it.
         for flags in [WAIT, "--yes", "--yes"] {
             apply(&lab, &closed, flags).ok().await?;
-            lab.apply(&format!("{public}\n---\n{ALLOW_ALL}")).await?;
+            lab.apply(&open).await?;
             assert_contains(&outbound.get("/").await?.body, "api");
         }
-        anyhow::Ok(())
+
+        // The proxy misses the next move, and gets it on a new stream.
+        lab.apply(&closed).await?;
+        lab.signal(proxy, Signal::STOP)?;
+        lab.restart("east").await?;
+        apply(&lab, &open, "--yes").ok().await?;
+        eventually("the zone has the move", || async {
+            let zone = lab.rest("east")?;
+            let stored = zone.get("/meshes/default/external-services/partner").await?;
+            ensure!(stored.body.contains(&public_address), "{stored:?}");
+            Ok(())
+        })
+        .await?;
+        lab.signal(proxy, Signal::CONT)?;
+        eventually("the proxy has the move", || async {
+            ensure!(outbound.get("/").await?.body.contains("api"));
+            Ok(())
+        })
+        .await
     };
 
     tokio::select! {
@@ -693,12 +713,17 @@ async fn move_with_permissions(protocol: &str) -> Result<()> {
 
 #[tokio::test]
 async fn http_caller_reaches_only_the_external_servers_that_it_was_allowed() -> Result<()> {
-    move_with_permissions("http").await
+    move_with_permissions("http", "egress-east").await
 }
 
 #[tokio::test]
 async fn tcp_caller_reaches_only_the_external_servers_that_it_was_allowed() -> Result<()> {
-    move_with_permissions("tcp").await
+    move_with_permissions("tcp", "egress-east").await
+}
+
+#[tokio::test]
+async fn direct_caller_reaches_only_the_external_servers_that_it_was_allowed() -> Result<()> {
+    move_with_permissions("http", "web").await
 }
 
 #[tokio::test]
@@ -731,5 +756,124 @@ async fn denial_reaches_the_http_connections_of_a_service_that_becomes_tcp() -> 
     lab.apply(&format!("{}\n---\n{denial}", partner(&server, "tcp"))).await?;
     let response = connection.send(request()?).await;
     assert!(!response.is_ok_and(|response| response.status == 200));
+    lab.finish()
+}
+
+/// Returns a permission with a rule for each set of tags. The last one that matches decides.
+fn permission_by_tags(allowed: &[Value], denied: &[Value]) -> String {
+    let mut from = Vec::new();
+    for (action, sets) in [("Allow", allowed), ("Deny", denied)] {
+        for tags in sets {
+            from.push(json!({"targetRef": {"kind": "MeshSubset", "tags": tags}, "default": {"action": action}}));
+        }
+    }
+    json!({"type": "MeshTrafficPermission", "name": "by-tags", "spec": {"from": from}}).to_string()
+}
+
+#[tokio::test]
+async fn denied_tcp_caller_never_connects_to_the_server() -> Result<()> {
+    let with_egress = format!("{MTLS_MESH}routing: {{zoneEgress: true}}");
+    let long_tag = "k".repeat(63);
+    let web = Workload::new("web")
+        .tag("team", "shop")
+        .tag(&long_tag, "v")
+        .upstream("db")
+        .upstream("partner");
+    let db = Workload::new("db").tag("kuma.io/protocol", "tcp").without_app();
+    let topology = Topology::new().zone("east", 1).egress("east").manifests(&[&with_egress]);
+    let topology = topology.workload("east", web).workload("east", db);
+    let lab =
+        Lab::loopback(topology.configure("db-dp", Settings::new().switch("--no-health-checks")))
+            .await?;
+
+    let server = lab.local("db", port::APP)?;
+    let listener = server.listen()?;
+    lab.apply(&partner(&server.address.to_string(), "tcp")).await?;
+
+    // The client sends nothing, as in a protocol where the server speaks first.
+    let reached = async |permission: &str| {
+        lab.apply(permission).await?;
+        let mut services = Vec::new();
+        for service in ["db", "partner"] {
+            let mut client = lab.upstream("web", service)?.connect().await?;
+            tokio::select! {
+                biased;
+                _ = listener.accept() => services.push(service),
+                _ = client.read_u8() => {}
+            }
+        }
+        anyhow::Ok(services.join(" "))
+    };
+
+    let with_tag = |tag: &str| {
+        let sources = json!([{"match": {"kuma.io/service": "*", tag: "*"}}]);
+        let destinations = json!([{"match": {"kuma.io/service": "*"}}]);
+        json!({"type": "TrafficPermission", "name": "any", "sources": sources, "destinations": destinations}).to_string()
+    };
+    assert_eq!(reached(&with_tag("other.io/tag")).await?, "");
+    assert_eq!(reached(&with_tag(&long_tag)).await?, "db partner");
+
+    let mut teams = Vec::from_iter((0..200).map(|team| json!({"team": format!("shop{team}")})));
+    assert_eq!(reached(&permission_by_tags(&teams, &[])).await?, "");
+    teams.push(json!({"team": "shop"}));
+    assert_eq!(reached(&permission_by_tags(&teams, &[])).await?, "db partner");
+    assert_eq!(reached(&permission_by_tags(&teams, &[json!({long_tag: "v"})])).await?, "");
+
+    lab.wait_for_log("db-dp", "was denied").await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn host_can_close_denied_connections_before_parsing_requests() -> Result<()> {
+    let closing = Settings::new().switch("--close-denied-connections");
+    let lab = Lab::loopback(one_zone().configure("api-dp", closing)).await?;
+    let api = lab.upstream("web", "api")?;
+    eventually("web reaches api", || async { api.get("/").await?.ok() }).await?;
+
+    lab.apply(&allow("allow-all", "nobody")).await?;
+    assert_ne!(api.get("/").await?.status, 200);
+    eventually("new connections are closed", || async {
+        ensure!(api.get("/").await?.status == 503);
+        Ok(())
+    })
+    .await?;
+
+    lab.apply(ALLOW_ALL).await?;
+    assert_eq!(api.get("/").await?.status, 200);
+    lab.finish()
+}
+
+#[tokio::test]
+async fn egress_tells_apart_the_mesh_services_of_two_zones() -> Result<()> {
+    const ZONES: [&str; 2] = ["west", "north"];
+    let mesh =
+        format!("{MTLS_MESH}routing: {{zoneEgress: true}}\nmeshServices: {{mode: Everywhere}}");
+    let mut topology =
+        Topology::new().globals(1).zone("east", 1).egress("east").manifests(&[&mesh, ALLOW_ALL]);
+    let mut web = Workload::new("web").without_app();
+    let mut outbounds = Vec::new();
+    for (zone, outbound_port) in ZONES.into_iter().zip(port::OUTBOUND..) {
+        let api = Workload::new(&format!("api-{zone}")).service("api");
+        topology = topology.zone(zone, 1).ingress(zone).workload(zone, api);
+
+        let labels = json!({"kuma.io/display-name": "api", "kuma.io/zone": zone});
+        let backend = json!({"kind": "MeshService", "labels": labels, "port": port::INBOUND});
+        outbounds.push(json!({"address": "$LOCAL", "port": outbound_port, "backendRef": backend}));
+        web = web.upstream(zone);
+    }
+    let networking = json!({"address": "$ADDRESS", "outbound": outbounds, "gateway": {"tags": {"kuma.io/service": "web"}}});
+    let web = web.dataplane(
+        json!({"type": "Dataplane", "mesh": "default", "name": "web", "networking": networking}),
+    );
+    let lab = Lab::loopback(topology.workload("east", web)).await?;
+
+    eventually("each call reaches its own zone", || async {
+        for zone in ZONES {
+            let response = lab.upstream("web", zone)?.get("/").await?;
+            ensure!(response.body.contains(&format!("api-{zone}")), "{response:?}");
+        }
+        Ok(())
+    })
+    .await?;
     lab.finish()
 }

@@ -146,7 +146,7 @@ async fn retries_undelivered_request_on_another_instance() {
     }
 }
 
-/// The server's greeting may reach the caller, because Envoy checks RBAC on the first client byte.
+/// The RBAC filter suffices. Without the agent's runtime settings, the check at the handshake has no effect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denied_caller_cannot_reach_application() {
     let mut mesh = Mesh::start(&[Service { protocol: "tcp", instances: 1, ipv6: false }]).await;

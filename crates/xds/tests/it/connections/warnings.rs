@@ -81,7 +81,7 @@ fn ecds_is_used_only_once_every_replica_serves_it() {
     assert!(web_config(&world).filters.is_empty());
     state.upgrade(ClusterVersion(9));
     assert!(world.update(&state, &state.since(&state)).meshes.contains("default"));
-    assert_eq!(web_config(&world).filters.len(), 2);
+    assert_eq!(web_config(&world).filters.len(), 3);
 }
 
 #[test]

@@ -267,11 +267,12 @@ async fn check_injection(cluster: &Cluster) -> Result<()> {
         cluster.run("kubectl -n shop get pods -l app=api -o jsonpath={..status.podIP}").await?;
     let paths =
         cluster.run("kubectl -n shop get pods -l app=api -o jsonpath={..httpGet.path}").await?;
-    let first = paths.split_whitespace().find_map(|path| path.strip_prefix("/probes/0-"));
-    let secret = first.context("no probe was rewritten")?;
-    let url = format!("{pod_ip}:9001/probes");
+    let paths =
+        Vec::from_iter(paths.split_whitespace().filter(|path| path.starts_with("/probes/")));
+    ensure!(paths.len() == 3, "{paths:?}");
     let probes = format!(
-        "for i in 0 1 2; do wget -qO- {url}/$i-{secret} || exit; done; ! wget -qO- {url}/0"
+        "for path in {}; do wget -qO- {pod_ip}:9001$path || exit; done; ! wget -qO- {pod_ip}:9001/probes/0",
+        paths.join(" ")
     );
     cluster.on_node(&format!("alias wget='busybox wget'\n{probes}")).await?;
     let absent = json!({"spec": {"containers": [{"name": "a", "image": IMAGE,
