@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use clap::Args;
-use higuma_model::{Document, Rejection};
-use higuma_model::{Loopback, QuotaSetting, Quotas, Role};
+use higuma_model::{Document, Loopback, QuotaSetting, Quotas, Rejection, Role};
 use higuma_serve::flags::{RestFlags, SecretsFlags, TlsFlags, byte_size, plaintext_ip};
 use higuma_store::Timers;
 use higuma_tokens::OfflineKeys;

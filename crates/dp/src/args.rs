@@ -147,8 +147,8 @@ pub struct ProxyArgs {
     pub capabilities: Capabilities,
     /// Close the connections of denied HTTP callers instead of answering 403.
     ///
-    /// Their requests then cannot take Envoy's memory. Their own proxies answer 503, and any change
-    /// of permissions drains the connections of all callers.
+    /// Envoy then does not parse their requests. Their own proxies answer 503, and any change of
+    /// permissions drains the connections of all callers. For sidecars and egresses.
     #[arg(long, env = "HIGUMA_CLOSE_DENIED_CONNECTIONS", hide_short_help = true)]
     pub close_denied_connections: bool,
 

@@ -261,6 +261,10 @@ impl Proxy {
     fn enforcement(&self) -> anyhow::Result<Enforcement> {
         if self.args.close_denied_connections {
             anyhow::ensure!(
+                self.document.kind != Kind::ZoneIngress,
+                "an ingress checks no permissions: set --close-denied-connections on the sidecars instead"
+            );
+            anyhow::ensure!(
                 self.binary.checks_handshakes,
                 "--close-denied-connections needs Envoy 1.40 or later"
             );

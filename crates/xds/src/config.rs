@@ -20,6 +20,7 @@ use crate::cache::WeakSet;
 use crate::envoy::chains::{Successor, Variants};
 use crate::envoy::pack;
 use crate::names;
+use crate::plan::Authorization;
 
 /// Length of the content hash used as a version. Collisions are infeasible at 128 bits.
 const VERSION_BYTES: usize = 16;
@@ -98,6 +99,8 @@ pub(crate) struct References {
     pub(crate) has_health_check: bool,
     /// For a cluster of an egress, its mesh.
     pub(crate) mesh: Option<Arc<str>>,
+    /// For the listener of an egress, the permissions of each cluster that it connects to after a handshake.
+    pub(crate) handshake_checks: BTreeMap<Arc<str>, Authorization>,
     /// See [`ListenerPlan::has_producer_timeouts`](crate::plan::ListenerPlan).
     pub(crate) has_producer_timeouts: bool,
     /// For an HTTP listener, the size of the access logs in its plan.

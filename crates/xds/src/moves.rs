@@ -4,7 +4,7 @@
 //! caller may reach servers that it was never allowed to, and the change therefore has three steps:
 //!
 //! 1. The plan allows only the callers that both the previous and the new permissions allow.
-//! 2. The session sends the new servers once Envoy has those rules.
+//! 2. The session sends the new servers once Envoy has those rules, and earlier handshakes have timed out.
 //! 3. The next plan allows all new callers once Envoy has confirmed the servers.
 
 use std::collections::BTreeMap;

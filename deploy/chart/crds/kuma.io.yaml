@@ -4232,7 +4232,9 @@ spec:
                           description: Whether that file gets every failed check, not only the first.
                         reuseConnection:
                           x-kubernetes-preserve-unknown-fields: true
-                          description: Whether checks share a connection. Defaults to true.
+                          description: >-
+                            Whether checks share a connection. Defaults to true. They never do under a
+                            producer policy or at an egress.
                         healthyPanicThreshold:
                           x-kubernetes-preserve-unknown-fields: true
                           description: >-
@@ -6516,7 +6518,9 @@ spec:
                     description: Whether that file gets every failed check, not only the first.
                   reuseConnection:
                     x-kubernetes-preserve-unknown-fields: true
-                    description: Whether checks share a connection. Defaults to true.
+                    description: >-
+                      Whether checks share a connection. Defaults to true. They never do under a
+                      producer policy or at an egress.
                   healthyPanicThreshold:
                     x-kubernetes-preserve-unknown-fields: true
                     description: >-

@@ -66,7 +66,7 @@ async fn update_table(
     loop {
         let view = views.borrow_and_update().clone();
         let delta = previous.as_ref().map(|previous| view.snapshot.since(&previous.snapshot));
-        if delta.as_ref().is_none_or(affects_names) {
+        if delta.as_ref().is_none_or(|delta| affects_names(delta, trusted_meshes)) {
             let table = NameTable::from_snapshot(&view.snapshot, trusted_meshes);
             tables.send_if_modified(|current| {
                 let changed = **current != table;
@@ -88,6 +88,12 @@ async fn update_table(
 }
 
 /// Returns whether a change affects the name table. Proxies change far more often than names.
-fn affects_names(delta: &Delta) -> bool {
-    delta.keys().any(|key| matches!(key.kind(), Kind::Vip | Kind::Mesh | Kind::ExternalService))
+fn affects_names(delta: &Delta, trusted_meshes: &[String]) -> bool {
+    let is_trusted = |mesh: &str| trusted_meshes.iter().any(|trusted| trusted == mesh);
+    delta.keys().any(|key| match key.kind() {
+        Kind::Vip => true,
+        Kind::Mesh => is_trusted(key.name()),
+        Kind::ExternalService => is_trusted(key.mesh()),
+        _ => false,
+    })
 }

@@ -1,13 +1,15 @@
 //! Parsing and admission of the node metadata that a proxy sends when it connects.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use envoy_types::pb::envoy::config::core::v3::Node;
 use envoy_types::pb::google::protobuf::value::Kind as ValueKind;
 use higuma_api::enforcement::{ENFORCEMENT_KEY, Enforcement};
+use higuma_model::spec::SERVICE_TAG;
 use higuma_model::{
     Admission, Capabilities, Document, Key, Principal, QuotaExceeded, Rejection, RequestId,
-    UniqueKeys, labels,
+    UniqueKeys, Violation, labels,
 };
 use higuma_xds::{HostPolicy, Proxy};
 use tonic::Status;
@@ -104,10 +106,36 @@ pub(super) fn check_document(zone: &Zone, document: &Document) -> Result<(), Adm
         ..Admission::new(&snapshot, &zone.role, id, id.at)
     };
     match admission.register(document.clone()) {
-        Ok(_) => Ok(()),
+        Ok(_) => Ok(check_tag_count(document)?),
         Err(Rejection::QuotaExceeded(error)) => Err(AdmissionError::Full(error)),
         Err(rejection) => Err(rejection.into()),
     }
+}
+
+/// Limits the URIs in a proxy's certificate. At each call, even a denied one, the destination compares every URI
+/// with every caller that its permissions name.
+fn check_tag_count(document: &Document) -> Result<(), Rejection> {
+    const MAX_SHARED_TAGS: usize = 192;
+    /// Each Service of a pod adds its service tag, name and port.
+    const TAGS_PER_SERVICE: usize = 3;
+
+    let inbounds =
+        document.spec.get("networking").and_then(|networking| networking["inbound"].as_array());
+    let mut distinct = BTreeSet::new();
+    for tags in inbounds.into_iter().flatten().filter_map(|inbound| inbound["tags"].as_object()) {
+        distinct.extend(tags.iter().map(|(key, value)| (key, value.to_string())));
+    }
+
+    let services = distinct.iter().filter(|(key, _)| *key == SERVICE_TAG).count();
+    let limit = MAX_SHARED_TAGS + TAGS_PER_SERVICE * services;
+    if distinct.len() <= limit {
+        return Ok(());
+    }
+    let reason = format!(
+        "has {} distinct tags, but this proxy's certificate can have {limit}: use fewer",
+        distinct.len()
+    );
+    Err(Rejection::Invalid(vec![Violation::new("networking.inbound", reason)]))
 }
 
 pub(crate) fn admit(zone: &Zone, document: &Document) -> Result<(), Status> {
@@ -152,5 +180,25 @@ pub(super) fn describe(node: &Node, key: Key, zone: &Zone) -> Proxy {
         max_connections: metadata_str(node, MAX_CONNECTIONS_KEY)
             .and_then(|count| count.parse().ok()),
         ..Proxy::new(key, zone.name.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_distinct_tags() {
+        let check = |tag_sets: usize| {
+            let inbounds = (0..128).map(|port| {
+                let value = (port % tag_sets).to_string();
+                serde_json::json!({"port": port + 1, "tags": {SERVICE_TAG: "web", "a": value, "b": value}})
+            });
+            let mut document = higuma_model::testing::dataplane("web").document();
+            document.spec["networking"]["inbound"] = inbounds.collect();
+            check_tag_count(&document)
+        };
+        assert!(check(97).is_ok());
+        assert!(check(98).is_err());
     }
 }

@@ -250,6 +250,8 @@ impl ProxyStream {
             let urgent_timer =
                 OptionFuture::from(self.urgent_deadline.map(tokio::time::sleep_until));
             let deferral_timer = OptionFuture::from(self.deferral().map(tokio::time::sleep));
+            let session_deadline = self.session.deadline().map(Instant::from_std);
+            let session_timer = OptionFuture::from(session_deadline.map(tokio::time::sleep_until));
             tokio::select! {
                 () = self.zone.stop.cancelled() => {
                     return Err(shutting_down());
@@ -273,6 +275,7 @@ impl ProxyStream {
                 turn = quota::next_turn(&mut self.queued) => return Ok(Step::Plan(turn)),
                 Some(()) = urgent_timer => self.send_urgent_updates().await,
                 Some(()) = deferral_timer => self.request_plan(),
+                Some(()) = session_timer => self.record_acks(),
                 query = self.agent.next_query() => return Ok(Step::Respond(query)),
                 _ = self.credential_timer.tick() => {
                     self.reauthenticate()?;
@@ -488,8 +491,9 @@ impl ProxyStream {
         }
     }
 
-    /// Replans an egress once it has the new servers of an external service.
+    /// Sends an egress the new servers of an external service when they are due, and replans once it has them.
     fn track_moves(&mut self) {
+        self.out.extend(self.session.on_time(Instant::now().into_std()));
         if self.proxy.kind == ProxyKind::Egress
             && self.proxy.moves.update(&self.plan, self.deferred.as_deref(), &self.session)
         {

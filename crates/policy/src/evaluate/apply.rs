@@ -69,6 +69,11 @@ impl<'a> Apply<'a> {
         self.origin(field).role
     }
 
+    /// Returns whether a producer policy is among the merged ones.
+    pub(crate) fn has_producer(&self) -> bool {
+        self.layers.iter().any(|(policy, _)| policy.role == PolicyRole::Producer)
+    }
+
     /// Returns whether the policy that set `field` may send traffic to `service`. A producer may use
     /// only its own services, or it could call any other with the identity of its clients.
     pub(crate) fn may_route(&self, field: &str, service: &str) -> bool {

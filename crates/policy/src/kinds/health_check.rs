@@ -66,7 +66,7 @@ pub(super) struct Schedule {
     event_log_path: Option<String>,
     /// Whether that file gets every failed check, not only the first.
     always_log_health_check_failures: Option<bool>,
-    /// Whether checks share a connection. Defaults to true.
+    /// Whether checks share a connection. Defaults to true. They never do under a producer policy or at an egress.
     reuse_connection: Option<bool>,
 }
 
@@ -215,6 +215,16 @@ impl PolicyType for MeshHealthCheck {
                 conf.healthy_panic_threshold.as_ref().map(Percent::per_million),
                 cluster,
             );
+        }
+
+        // A server that answers without reading would make the requests pile up in its clients.
+        if let Some(check) = cluster.health_check.as_mut().filter(|_| cx.has_producer()) {
+            Arc::make_mut(check).reuses_connection = false;
+            if conf.schedule.reuse_connection == Some(true) {
+                let message =
+                    "reuseConnection: under a producer policy, each check has its own connection";
+                cx.note("reuseConnection", Severity::Overridden, message.to_owned());
+            }
         }
         Ok(())
     }

@@ -149,13 +149,25 @@ impl Access {
     /// Returns a bound on the number of matchers in [`allowed`](Self::allowed). Each `from` item repeats
     /// the later ones that have another decision.
     pub fn matchers(&self) -> usize {
+        self.sum_over_uses(Client::matchers)
+    }
+
+    /// Returns how many of those match any value of a tag, which takes a regular expression.
+    pub fn wildcards(&self) -> usize {
+        self.sum_over_uses(|client| {
+            let Client::Tagged(tags) = client else { return 0 };
+            tags.iter().filter(|(key, value)| *key != SERVICE_TAG && *value == "*").count()
+        })
+    }
+
+    fn sum_over_uses(&self, count: impl Fn(&Client) -> usize) -> usize {
         let mut earlier = [0; 3];
-        let mut matchers = self.rules.iter().map(|rule| rule.client.matchers()).sum();
+        let mut sum = self.rules.iter().map(|rule| count(&rule.client)).sum();
         for (index, item) in self.from_items.iter().enumerate() {
-            matchers += item.client.matchers() * (1 + index - earlier[item.decision as usize]);
+            sum += count(&item.client) * (1 + index - earlier[item.decision as usize]);
             earlier[item.decision as usize] += 1;
         }
-        matchers
+        sum
     }
 
     /// Returns the clients that are allowed unless they are also [denied](Self::denied).

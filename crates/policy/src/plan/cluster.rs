@@ -181,6 +181,28 @@ pub enum HealthProbe {
     },
 }
 
+impl HealthProbe {
+    /// Returns how many ordinary checks one of these counts as: one more for each 8 KiB that its request can have.
+    pub fn weight(&self) -> u64 {
+        const BYTES_PER_CHECK: usize = 8 << 10;
+        /// How much a time format can grow.
+        const OPERATOR_EXPANSION: usize = 32;
+
+        let header_bytes = |header: &HeaderUpdate| {
+            let expansion = if header.value.contains('%') { OPERATOR_EXPANSION } else { 1 };
+            header.name.len() + header.value.len() * expansion
+        };
+        let bytes = match self {
+            Self::Http { path, headers, .. } => {
+                path.len() + headers.iter().map(header_bytes).sum::<usize>()
+            }
+            Self::Tcp { send, receive } => send.len() + receive.iter().map(Vec::len).sum::<usize>(),
+            Self::Grpc { service, authority } => service.len() + authority.len(),
+        };
+        1 + (bytes / BYTES_PER_CHECK) as u64
+    }
+}
+
 /// The algorithm that selects an instance.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub enum LoadBalancer {

@@ -62,7 +62,7 @@ pub(super) fn check(schema: &Value, text: &str, source: SpecSource) -> Result<St
         ),
         "request-target" => ensure(
             text.starts_with('/') && is_path_text(&text.replace('?', "")),
-            "must be an absolute URL path, such as /health",
+            "must be an absolute URL path of at most 1,024 bytes, such as /health",
         ),
         "token" => {
             ensure(is_header_name(text.trim_start_matches(':')), "must be a header or cookie name")

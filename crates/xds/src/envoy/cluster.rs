@@ -15,7 +15,7 @@ use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_optio
 use envoy_types::pb::google::protobuf::{Any, ListValue, Struct, UInt64Value, Value, value};
 use higuma_api::query::CLUSTER_MESH_PREFIX;
 use higuma_model::fnv1a;
-use higuma_policy::plan::{Limit, LoadBalancer};
+use higuma_policy::plan::{HealthProbe, Limit, LoadBalancer};
 use prost::Message as _;
 
 use super::message::{
@@ -31,6 +31,15 @@ use crate::world::{Endpoint, Endpoints};
 const DEFAULT_IDLE_TIMEOUT: Limit = Limit::After(Duration::from_secs(3600));
 /// Keeps the sum of weights well within Envoy's 32-bit limit.
 const MAX_WEIGHT: u64 = 100_000;
+/// Limits the response headers of a cluster with HTTP health checks. Envoy runs those on the thread that
+/// applies its configuration, even for servers that the application never calls.
+const CHECKED_RESPONSE_KIB: u32 = 64;
+/// How much of a response a TCP health check buffers, beyond the expected text.
+const TCP_CHECK_BUFFER_BYTES: usize = 32 << 10;
+/// One TLS record, the least that Envoy reads at a time.
+const HTTP_CHECK_BUFFER_BYTES: u32 = 16 << 10;
+/// As compressed headers, this takes tens of milliseconds to parse. Each stream has its own buffer.
+const HTTP2_BUFFER_BYTES: u32 = 32 << 10;
 /// Precedes the hash of the servers in the version of a cluster.
 const SERVERS_SEPARATOR: char = '@';
 
@@ -49,6 +58,7 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
             ..Default::default()
         }),
         connect_timeout: duration(plan.connect_timeout),
+        per_connection_buffer_limit_bytes: buffer_limit(plan).and_then(uint32),
         upstream_connection_options: Some(pb::UpstreamConnectionOptions {
             tcp_keepalive: keepalive,
             ..Default::default()
@@ -56,7 +66,7 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
         typed_extension_protocol_options: plan
             .http
             .iter()
-            .map(|pool| http_options(pool, plan.probes_peers))
+            .map(|pool| http_options(pool, plan))
             .collect(),
         transport_socket: plan.tls.as_ref().map(tls::upstream),
         upstream_bind_config: plan.source.map(|ip| core::BindConfig {
@@ -214,8 +224,36 @@ fn set_balancer(cluster: &mut pb::Cluster, balancer: LoadBalancer) {
     (cluster.lb_policy, cluster.lb_config) = (policy.into(), config);
 }
 
-fn http_options(pool: &HttpPool, pings: bool) -> (String, Any) {
-    let common = core::HttpProtocolOptions {
+/// Returns how much Envoy reads from one server before it turns to other connections, if the default of 1 MiB would let
+/// another owner's server stall it or fill its memory.
+fn buffer_limit(plan: &ClusterPlan) -> Option<u32> {
+    if let Some(check) = &plan.health_check
+        && let HealthProbe::Tcp { receive, .. } = &check.probe
+        && !receive.is_empty()
+    {
+        let expected_bytes: usize = receive.iter().map(Vec::len).sum();
+        return u32::try_from(TCP_CHECK_BUFFER_BYTES + expected_bytes).ok();
+    }
+    if has_http_check(plan) {
+        return Some(HTTP_CHECK_BUFFER_BYTES);
+    }
+
+    let is_http2 = plan.http.is_some_and(|pool| pool.is_http2);
+    (is_http2 && !is_application(plan)).then_some(HTTP2_BUFFER_BYTES)
+}
+
+fn is_application(plan: &ClusterPlan) -> bool {
+    matches!(plan.discovery, Discovery::Static(_))
+}
+
+fn has_http_check(plan: &ClusterPlan) -> bool {
+    let check = plan.health_check.as_ref().filter(|_| !is_application(plan));
+    check.is_some_and(|check| !matches!(check.probe, HealthProbe::Tcp { .. }))
+}
+
+fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
+    let pings = plan.probes_peers;
+    let mut common = core::HttpProtocolOptions {
         idle_timeout: if pings {
             unless_default(pool.idle, DEFAULT_IDLE_TIMEOUT)
         } else {
@@ -225,7 +263,7 @@ fn http_options(pool: &HttpPool, pings: bool) -> (String, Any) {
         max_requests_per_connection: pool.max_requests.and_then(uint32),
         ..protocol::common_client()
     };
-    let config = match (pool.is_http2, pings) {
+    let mut config = match (pool.is_http2, pings) {
         (true, true) => ProtocolConfig::Http2ProtocolOptions(protocol::http2_client()),
         (true, false) => ProtocolConfig::Http2ProtocolOptions(protocol::http2()),
         (false, _) => {
@@ -233,6 +271,13 @@ fn http_options(pool: &HttpPool, pings: bool) -> (String, Any) {
             ProtocolConfig::HttpProtocolOptions(http1)
         }
     };
+    if has_http_check(plan) {
+        common.max_response_headers_kb = uint32(CHECKED_RESPONSE_KIB);
+        if let ProtocolConfig::Http2ProtocolOptions(http2) = &mut config {
+            http2.max_header_field_size_kb = uint32(CHECKED_RESPONSE_KIB);
+        }
+    }
+
     let options = http::HttpProtocolOptions {
         common_http_protocol_options: Some(common),
         upstream_protocol_options: Some(UpstreamProtocolOptions::ExplicitHttpConfig(

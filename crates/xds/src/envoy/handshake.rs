@@ -36,7 +36,10 @@ pub(super) fn check(authorization: &Authorization) -> Any {
     };
 
     let mut config = Config::default();
-    if let Some(is_allowed) = is_allowed.filter(|expression| expression != "true") {
+    if let Some(is_allowed) = is_allowed
+        && is_allowed != "true"
+        && is_allowed.len() <= MAX_EXPRESSION_BYTES
+    {
         config.on_downstream_tls_handshake = vec![client_uris(), no_cluster_unless(&is_allowed)];
     }
     pack(config)
@@ -78,8 +81,7 @@ fn join(principals: &[Principal], operator: &str) -> Option<String> {
     }
 
     let operands: Vec<_> = principals.iter().map(expression).collect::<Option<_>>()?;
-    let joined = format!("({})", operands.join(operator));
-    (joined.len() <= MAX_EXPRESSION_BYTES).then_some(joined)
+    Some(format!("({})", operands.join(operator)))
 }
 
 fn expression(principal: &Principal) -> Option<String> {
@@ -100,9 +102,7 @@ fn has_uri(pattern: &MatchPattern) -> Option<String> {
         MatchPattern::Exact(uri) => format!("contains(',{},')", escape(uri)),
         MatchPattern::Prefix(prefix) => format!("contains(',{}')", escape(prefix)),
         MatchPattern::SafeRegex(any_value) => {
-            let tag = any_value
-                .regex
-                .strip_suffix(rbac::ANY_VALUE)
+            let tag = rbac::wildcard_prefix(&any_value.regex)
                 .filter(|tag| tag.len() <= MAX_REGEX_BYTES)?;
             format!("matches(',{}[^/,]+,')", escape(tag))
         }

@@ -12,9 +12,6 @@ use super::message::{boolean, duration, header, headers, pack, percent, uint32};
 use super::protocol;
 use crate::plan::ClusterPlan;
 
-/// How much of a response a TCP health check buffers, beyond the expected text. The server may be another owner's.
-const TCP_RESPONSE_BYTES: usize = 32 << 10;
-
 /// The value of `grpc.health.v1.HealthCheckResponse.status` for a healthy server.
 const SERVING: i32 = 1;
 
@@ -26,19 +23,7 @@ pub(super) fn configure(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
         cluster.health_checks = vec![health_check(check, plan)];
         // An instance that leaves must get no more traffic, although it still passes its checks.
         cluster.ignore_health_on_host_removal = true;
-        cluster.per_connection_buffer_limit_bytes = buffer_limit(&check.probe).and_then(uint32);
     }
-}
-
-/// Returns the buffer limit of a cluster whose check would otherwise hold 1 MiB for each server.
-fn buffer_limit(probe: &HealthProbe) -> Option<u32> {
-    let HealthProbe::Tcp { receive, .. } = probe else { return None };
-    if receive.is_empty() {
-        return None;
-    }
-
-    let expected_bytes: usize = receive.iter().map(Vec::len).sum();
-    u32::try_from(TCP_RESPONSE_BYTES + expected_bytes).ok()
 }
 
 /// By default Envoy allows 1,024 connections, requests and pending requests per cluster, and 3 retries.
@@ -123,9 +108,14 @@ fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
     // The default is the cluster's name, which is not always a valid host.
     let host =
         cluster.stat_name.replace(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c), "_");
+
+    // Another proxy accepts both versions. With HTTP/2, it could answer with gigabytes of compressed headers.
+    let is_http2 = cluster.http.is_some_and(|pool| pool.is_http2);
+    let is_http_proxy = is_http2 && cluster.uses_eds();
+    let http2_codec = if is_http_proxy { CodecClientType::Http1 } else { CodecClientType::Http2 };
     match probe {
         HealthProbe::Http { path, headers: updates, statuses } => {
-            let is_http2 = cluster.http.is_some_and(|pool| pool.is_http2);
+            let codec = if is_http2 { http2_codec } else { CodecClientType::Http1 };
             let range =
                 |status: &u16| Int64Range { start: (*status).into(), end: i64::from(*status) + 1 };
             HealthChecker::HttpHealthCheck(check::HttpHealthCheck {
@@ -133,12 +123,7 @@ fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
                 path: path.clone(),
                 request_headers_to_add: headers(updates),
                 expected_statuses: statuses.iter().map(range).collect(),
-                codec_client_type: if is_http2 {
-                    CodecClientType::Http2
-                } else {
-                    CodecClientType::Http1
-                }
-                .into(),
+                codec_client_type: codec.into(),
                 ..Default::default()
             })
         }
@@ -151,14 +136,14 @@ fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
         }
         HealthProbe::Grpc { service, authority } => {
             let authority = if authority.is_empty() { host } else { authority.clone() };
-            HealthChecker::HttpHealthCheck(grpc_check(service, authority))
+            HealthChecker::HttpHealthCheck(grpc_check(service, authority, http2_codec))
         }
     }
 }
 
 /// Calls `grpc.health.v1.Health/Check` with the HTTP checker. Envoy's gRPC checker buffers a response of any
 /// size, which lets a server exhaust the memory of its clients.
-fn grpc_check(service: &str, authority: String) -> check::HttpHealthCheck {
+fn grpc_check(service: &str, authority: String, codec: CodecClientType) -> check::HttpHealthCheck {
     // The request and the response have one field each, so they are encoded like protobuf's wrapper types.
     let request = grpc_frame(&service.to_owned().encode_to_vec());
     let response = grpc_frame(&SERVING.encode_to_vec());
@@ -173,7 +158,7 @@ fn grpc_check(service: &str, authority: String) -> check::HttpHealthCheck {
         ],
         send: payload(&request),
         receive: payload(&response).into_iter().collect(),
-        codec_client_type: CodecClientType::Http2.into(),
+        codec_client_type: codec.into(),
         ..Default::default()
     }
 }

@@ -1,6 +1,6 @@
 //! HTTP connection managers.
 
-use envoy_types::pb::envoy::config::core::v3::TypedExtensionConfig;
+use envoy_types::pb::envoy::config::core::v3::{Http2ProtocolOptions, TypedExtensionConfig};
 use envoy_types::pb::envoy::config::listener::v3::Filter;
 use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
 use envoy_types::pb::envoy::extensions::filters::http::lua::v3::Lua;
@@ -22,6 +22,10 @@ const NO_LIMIT: i64 = 0;
 const MAX_MTLS_CONNECTION_SECS: i64 = 30;
 
 const PROBES: &str = "probes";
+const MONITORING_HEADERS_KIB: u32 = 16;
+const MONITORING_STREAMS: u32 = 8;
+/// The smallest HTTP/2 flow-control window that Envoy accepts.
+const MIN_WINDOW_BYTES: u32 = 65_535;
 
 /// A header that no client is expected to send.
 const ORIGIN_HEADER: &str = "x-higuma-origin";
@@ -30,7 +34,11 @@ pub(super) const RBAC_FILTER: &str = "envoy.filters.http.rbac";
 
 /// Builds the connection manager of an inbound or outbound. With `mtls`, the RBAC filter denies
 /// anything the route does not allow, so permission changes also apply to open connections.
-pub(super) fn manager(plan: &HttpPlan, direction: Direction, mtls: bool) -> Filter {
+pub(super) fn manager(
+    plan: &HttpPlan,
+    direction: Direction,
+    mtls: bool,
+) -> hcm::HttpConnectionManager {
     let mut manager = base(&plan.route, &plan.stat_prefix, &plan.default_host);
     match direction {
         Direction::Inbound => {
@@ -56,12 +64,27 @@ pub(super) fn manager(plan: &HttpPlan, direction: Direction, mtls: bool) -> Filt
                 ..Default::default()
             });
     }
-    network_filter(manager)
+    manager
+}
+
+/// Lowers the limits of a listener that anyone can call. With the usual ones, one HTTP/2 connection could hold any
+/// amount of memory, at a thousand times the bytes that it sends.
+pub(super) fn limit_to_monitoring(manager: &mut hcm::HttpConnectionManager) {
+    manager.max_request_headers_kb = uint32(MONITORING_HEADERS_KIB);
+    manager.common_http_protocol_options.get_or_insert_default().max_headers_count = None;
+    manager.http2_protocol_options = Some(Http2ProtocolOptions {
+        max_concurrent_streams: uint32(MONITORING_STREAMS),
+        initial_stream_window_size: uint32(MIN_WINDOW_BYTES),
+        initial_connection_window_size: uint32(MIN_WINDOW_BYTES),
+        ..Default::default()
+    });
 }
 
 /// Builds the connection manager for probes.
 pub(super) fn probes(route: &str) -> Filter {
-    network_filter(base(route, PROBES, PROBES))
+    let mut manager = base(route, PROBES, PROBES);
+    limit_to_monitoring(&mut manager);
+    network_filter(manager)
 }
 
 /// Builds a connection manager with fixed routes, for requests that leave the mesh.
@@ -146,6 +169,6 @@ pub(super) fn http_filter(name: &str, config: Any) -> hcm::HttpFilter {
     }
 }
 
-fn network_filter(manager: hcm::HttpConnectionManager) -> Filter {
+pub(super) fn network_filter(manager: hcm::HttpConnectionManager) -> Filter {
     filter::inline("envoy.filters.network.http_connection_manager", pack(manager))
 }

@@ -6,6 +6,7 @@ use envoy_types::pb::envoy::config::core::v3::TrafficDirection;
 use envoy_types::pb::envoy::config::listener::v3 as pb;
 use envoy_types::pb::envoy::extensions::filters::listener::tls_inspector::v3::TlsInspector;
 use envoy_types::pb::envoy::extensions::filters::network::direct_response::v3::Config as DirectResponse;
+use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
 use envoy_types::pb::envoy::extensions::filters::network::sni_cluster::v3::SniCluster;
 use envoy_types::pb::google::protobuf::BoolValue;
 use higuma_api::enforcement::Enforcement;
@@ -13,7 +14,7 @@ use higuma_policy::plan::{CONNECT_ATTEMPTS, Limit};
 use prost::Message as _;
 
 use super::chains::{self, History};
-use super::message::{self, address, pack, seconds, text_value};
+use super::message::{self, address, duration, pack, seconds, text_value, uint32};
 use super::permitted::Permitted;
 use super::{
     access_log, failures, filter, http, limits, matcher, passthrough, protocol, rbac, route, tls,
@@ -28,6 +29,8 @@ use crate::world::Fallback;
 /// A client that sends nothing for this long is treated as plaintext. Proxies start the handshake
 /// immediately.
 const TLS_INSPECTOR_TIMEOUT_SECS: i64 = 1;
+/// Envoy parses a whole read before it frees any request in it.
+const MONITORING_BUFFER_BYTES: u32 = 16 << 10;
 
 pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
     let permitted = || {
@@ -49,7 +52,11 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
         }
         Handler::Http(conf) => {
             let listener = listener(plan, |mtls| {
-                http_filters(conf, plan.direction, plan.mtls.as_ref().filter(|_| mtls))
+                let mut manager = http::manager(conf, plan.direction, mtls);
+                if plan.is_monitoring {
+                    http::limit_to_monitoring(&mut manager);
+                }
+                http_filters(conf, manager, plan.mtls.as_ref().filter(|_| mtls))
             });
             let tracing =
                 conf.tracing.iter().map(|(tracing, _)| names::collector(&tracing.collector).into());
@@ -105,7 +112,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
 
 fn http_filters(
     plan: &HttpPlan,
-    direction: Direction,
+    manager: HttpConnectionManager,
     mtls: Option<&Authorization>,
 ) -> Vec<pb::Filter> {
     let mut filters = Vec::new();
@@ -115,7 +122,7 @@ fn http_filters(
         let rules = filter::network_rbac(authorization, &plan.stat_prefix);
         filters.push(filter::inline(names::RBAC_FILTER, rules));
     }
-    filters.push(http::manager(plan, direction, mtls.is_some()));
+    filters.push(http::network_filter(manager));
     filters
 }
 
@@ -149,6 +156,10 @@ fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> p
             .collect(),
         ..Default::default()
     };
+    if plan.is_monitoring {
+        listener.per_connection_buffer_limit_bytes = uint32(MONITORING_BUFFER_BYTES);
+    }
+
     // The handshake is inspected in STRICT mode too, because changing a listener filter closes all
     // connections. A plaintext client of a server-first protocol is connected after one second.
     if plan.mtls.is_some() {
@@ -206,11 +217,17 @@ fn by_sni(
 fn terminating(plan: &EgressChain, refs: &mut References) -> pb::FilterChain {
     let mut filters = Vec::from_iter(plan.connection_limit.map(limits::connections));
     let mut metadata = None;
+    let mut handshake_timeout = None;
     if let Handler::Tcp { rbac, proxy, .. } = &plan.handler {
         filters.extend(rbac.iter().chain([proxy]).map(|it| filter::in_listener(it, false, refs)));
+        if plan.mtls.enforcement.checks_handshake() {
+            handshake_timeout = duration(EgressChain::HANDSHAKE_TIMEOUT);
+            refs.handshake_checks.insert(names::at_egress(&plan.sni).into(), plan.mtls.clone());
+        }
     } else if let Handler::Http(conf) = &plan.handler {
         refs.routes.push(conf.route.clone());
-        filters.extend(http_filters(conf, Direction::Inbound, Some(&plan.mtls)));
+        let manager = http::manager(conf, Direction::Inbound, true);
+        filters.extend(http_filters(conf, manager, Some(&plan.mtls)));
 
         // The rules are in the routes, which an open WebSocket or stream does not read again.
         let rules = rbac::build_rules(&plan.mtls).rules.encode_to_vec();
@@ -221,6 +238,7 @@ fn terminating(plan: &EgressChain, refs: &mut References) -> pb::FilterChain {
         name: matcher::chain_name(plan),
         filters,
         transport_socket,
+        transport_socket_connect_timeout: handshake_timeout,
         metadata,
         ..Default::default()
     }

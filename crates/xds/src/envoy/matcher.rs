@@ -47,9 +47,9 @@ pub(super) fn ingress(chain: &str, clusters: &[(Arc<str>, Option<Fallback>)]) ->
         let mut fallbacks: Vec<_> =
             snis.iter().filter_map(|(sni, fallback)| Some((sni, fallback.as_ref()?))).collect();
         fallbacks.sort_by_key(|(_, fallback)| fallback.rank);
-        let fallbacks = fallbacks.into_iter().map(|(sni, fallback)| {
-            on_sni(regex(fallback.pattern.clone()), select(sni.to_string()))
-        });
+        let fallbacks = fallbacks
+            .into_iter()
+            .map(|(sni, fallback)| on_sni(regex(&fallback.pattern), select(sni.to_string())));
         let matcher_type = Some(first_of(snis.iter().map(exact).chain(fallbacks)));
         let prefix = MatchPattern::Prefix(service_prefix(&snis[0].0).to_owned());
         on_sni(prefix, nested(Matcher { matcher_type, on_no_match: None }))
@@ -78,7 +78,7 @@ pub(super) fn egress(chains: &[EgressChain], others: Matcher) -> Matcher {
         return others;
     }
     let exact = chains.iter().map(|chain| (MatchPattern::Exact(chain.sni.to_string()), chain));
-    let similar = chains.iter().filter_map(|chain| Some((regex(chain.pattern.clone()?), chain)));
+    let similar = chains.iter().filter_map(|chain| Some((regex(chain.pattern.as_ref()?), chain)));
     let all = exact
         .chain(similar)
         .map(|(pattern, chain)| when(pack(ServerNameInput {}), pattern, select(chain_name(chain))));
@@ -89,9 +89,12 @@ pub(super) fn chain_name(chain: &EgressChain) -> String {
     format!("external|{}", chain.sni)
 }
 
-fn regex(regex: String) -> MatchPattern {
+fn regex(pattern: &str) -> MatchPattern {
+    /// Matches no part of an SNI. It keeps RE2 from building a one-pass table, so a long pattern takes 7 KB instead of 47.
+    const AMBIGUOUS_START: &str = r"(?:.\x00)?";
+
     MatchPattern::SafeRegex(RegexMatcher {
-        regex,
+        regex: format!("{AMBIGUOUS_START}{pattern}"),
         engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
     })
 }

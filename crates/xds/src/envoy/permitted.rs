@@ -6,7 +6,7 @@ use envoy_types::pb::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
-use super::rbac::ANY_VALUE;
+use super::rbac::wildcard_prefix;
 use crate::config::digest;
 use crate::names;
 
@@ -71,7 +71,7 @@ impl Permitted {
             }
             MatchPattern::Prefix(prefix) => Self::Prefix(prefix.clone()),
             MatchPattern::SafeRegex(pattern) => {
-                Self::Child(pattern.regex.strip_suffix(ANY_VALUE)?.replace('\\', ""))
+                Self::Child(wildcard_prefix(&pattern.regex)?.replace('\\', ""))
             }
             _ => return None,
         })

@@ -12,7 +12,7 @@ use crate::names;
 use crate::plan::Authorization;
 
 /// Matches any value of a tag.
-pub(super) const ANY_VALUE: &str = "[^/]+";
+const ANY_VALUE: &str = "[^/]+";
 
 /// Returns rules that deny every caller.
 pub(super) fn deny_all() -> pb::Rbac {
@@ -152,5 +152,11 @@ fn any_value(key: &str) -> StringMatcher {
         format!("{escape}{c}")
     };
     let key: String = key.chars().map(literal).collect();
-    regex(format!("kuma://{key}/{ANY_VALUE}"))
+    // With an anchor, RE2 compares the literal instead of compiling it, which takes up to 40 KB.
+    regex(format!("^kuma://{key}/{ANY_VALUE}"))
+}
+
+/// Returns the escaped URI, without a value, of an [`any_value`] pattern.
+pub(super) fn wildcard_prefix(pattern: &str) -> Option<&str> {
+    pattern.strip_prefix('^')?.strip_suffix(ANY_VALUE)
 }

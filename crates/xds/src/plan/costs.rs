@@ -190,7 +190,10 @@ fn endpoints_by_account(site: Site<'_>, service: &Service) -> BTreeMap<Account, 
 
 /// Returns what each endpoint of a cluster costs.
 pub(super) fn endpoint_bytes(settings: &ClusterSettings) -> u64 {
-    if settings.health_check.is_some() { CHECKED_ENDPOINT_BYTES } else { ENDPOINT_BYTES }
+    match &settings.health_check {
+        Some(check) => CHECKED_ENDPOINT_BYTES * check.probe.weight(),
+        None => ENDPOINT_BYTES,
+    }
 }
 
 /// Returns the accounts of the charged policies of one kind.
@@ -256,7 +259,7 @@ pub(super) fn accounts(policy: &Policy, site: Site<'_>) -> Vec<Account> {
 /// The reason that a proxy does not check the health of a service.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "one proxy checks at most {limit} endpoints of {account}; {}",
+    "one proxy checks at most {limit} endpoints of {account} with a request of this size; {}",
     quota_remedy(account.scope, &account.name, Metric::ProxyMemory)
 )]
 pub(super) struct TooManyChecks {
@@ -368,6 +371,7 @@ impl<'a> MemoryUsage<'a> {
         &mut self,
         site: Site<'_>,
         service: &Service,
+        weight: u64,
     ) -> Result<(), TooManyChecks> {
         if self.checked_services.contains(&service.name) {
             return Ok(());
@@ -376,13 +380,13 @@ impl<'a> MemoryUsage<'a> {
         let counts = endpoints_by_account(site, service);
         for (account, count) in &counts {
             let limit = self.quota(account) / CHECKED_ENDPOINT_BYTES;
-            if self.checked_endpoints.get(account).unwrap_or(&0) + count > limit {
-                return Err(TooManyChecks { account: account.clone(), limit });
+            if self.checked_endpoints.get(account).unwrap_or(&0) + count * weight > limit {
+                return Err(TooManyChecks { account: account.clone(), limit: limit / weight });
             }
         }
 
         for (account, count) in counts {
-            add(&mut self.checked_endpoints, [account], count);
+            add(&mut self.checked_endpoints, [account], count * weight);
         }
         self.checked_services.insert(service.name.clone());
         Ok(())

@@ -10,12 +10,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use higuma_api::enforcement::Enforcement;
 use higuma_meter::Steps;
 use higuma_model::hostname::MAX_FILTERED_ADDRESSES;
 use higuma_model::spec::Tags;
 use higuma_model::{Key, Kind, Metric, QuotaScope, quota_remedy};
 use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
-use higuma_policy::plan::{Access, ClusterSettings, HealthCheck, TlsParams, UNDELIVERED_HEADER};
+use higuma_policy::plan::{
+    Access, ClusterSettings, HealthCheck, RoutePlan, TlsParams, UNDELIVERED_HEADER,
+};
 use higuma_policy::services::{Origination, Pem};
 use higuma_policy::{
     Context, Labels, Policy, PolicyRole, Report, Selection, Selector, Severity, subset_tags,
@@ -40,6 +43,8 @@ use crate::{envoy, names};
 const SERVER_BYTES: u64 = 6 << 10;
 const TLS_CONTEXT_BYTES: u64 = 280 << 10;
 const MATCHER_BYTES: u64 = 1 << 10;
+/// The matchers that a regular expression counts as, with the states that RE2 caches for it.
+const REGEX_MATCHERS: usize = 16;
 
 /// What one health check per second is charged as. Envoy runs those of all meshes on one thread.
 const HEALTH_CHECK_BYTES: u64 = 256 << 10;
@@ -61,6 +66,9 @@ const EXPANSION: u64 = 8;
 const LISTENER_WEIGHT: u64 = 64;
 /// The filter chains of all meshes: half of the agent's largest message.
 const MAX_LISTENER_BYTES: u64 = 32 << 20;
+
+/// The matchers of one mesh that are checked at handshakes. Envoy takes up to two seconds to compile that many.
+const MAX_HANDSHAKE_MATCHERS: usize = 8192;
 
 /// About half a second, for which all other meshes wait.
 const SELECTION_STEPS: Steps = Steps(16 << 20);
@@ -146,6 +154,7 @@ struct ListenerShare {
     bytes: u64,
     /// With the CAs of each chain, but without the previous permissions of moving services, which must not displace a service.
     charged_bytes: u64,
+    handshake_matchers: usize,
     /// The most important first.
     chains: Vec<ChainSize>,
 }
@@ -415,8 +424,9 @@ impl Egress<'_> {
         let Some(check) = &cluster.health_check else { return checked };
 
         let rate_bytes = per_second(HEALTH_CHECK_BYTES, check.interval.min(check.idle_interval));
-        let bytes = address_count(&cluster) * rate_bytes.max(CHECK_CONNECTION_BYTES)
-            + envoy::cluster(&checked).size() as u64 * CHECKED_CLUSTER_WEIGHT;
+        let bytes =
+            address_count(&cluster) * check.probe.weight() * rate_bytes.max(CHECK_CONNECTION_BYTES)
+                + envoy::cluster(&checked).size() as u64 * CHECKED_CLUSTER_WEIGHT;
         let limit = self.limit(mesh);
         let used = self.check_bytes_by_mesh.entry(mesh.clone()).or_default();
         if *used + bytes <= limit {
@@ -453,9 +463,29 @@ impl Egress<'_> {
         false
     }
 
-    /// Shortens a health check whose first result would keep the other meshes waiting.
-    fn limit_first_check(&mut self, settings: &mut ClusterSettings, service: &Key) {
+    /// Leaves a TCP service to the RBAC filter alone, if its mesh has too many checks at handshakes.
+    fn limit_handshake_check(&mut self, mtls: &mut Authorization, service: &Key) {
+        let share = self.listener_shares.entry(mtls.mesh.clone()).or_default();
+        let total = share.handshake_matchers + permission_matchers(&mtls.access);
+        if total <= MAX_HANDSHAKE_MATCHERS {
+            share.handshake_matchers = total;
+            return;
+        }
+
+        mtls.enforcement = Enforcement::FirstByte;
+        let message = format!(
+            "denied callers are connected to it until their first byte, because the permissions of the mesh's TCP \
+             services name more than {MAX_HANDSHAKE_MATCHERS} tags at the egress"
+        );
+        self.plan.report(Problem::new(service, message));
+    }
+
+    /// Makes a health check safe for the other meshes, which wait for its first result.
+    fn limit_health_check(&mut self, settings: &mut ClusterSettings, service: &Key) {
         let Some(check) = &mut settings.health_check else { return };
+        // A server that answers without reading would make the requests pile up.
+        Arc::make_mut(check).reuses_connection = false;
+
         let timeout = check.timeout.min(HealthCheck::MAX_SHARED_TIMEOUT);
         let initial_jitter = check.initial_jitter.min(Some(HealthCheck::MAX_SHARED_INITIAL_JITTER));
         if timeout == check.timeout && initial_jitter == check.initial_jitter {
@@ -494,7 +524,7 @@ impl Egress<'_> {
             return;
         }
         let mut settings = outbound.cluster.clone();
-        self.limit_first_check(&mut settings, &first.key);
+        self.limit_health_check(&mut settings, &first.key);
 
         let name = Arc::<str>::from(names::at_egress(&sni));
         let mut report = |problem: Problem| self.plan.report(problem);
@@ -521,10 +551,17 @@ impl Egress<'_> {
         report.notes.retain(|note| note.severity == Severity::Skipped);
         self.plan.add_notes(mesh_name, &report.notes);
 
-        let mtls = Authorization::new(mesh_name, mesh, self.proxy, first.access.get(mesh).clone());
+        let mut mtls =
+            Authorization::new(mesh_name, mesh, self.proxy, first.access.get(mesh).clone());
         let matchers =
             (inbound.route_matchers() + inbound.limit_matchers() + mtls.trust_domains.len()) as u64;
         if !self.charge(mesh_name, &first.key, matchers * MATCHER_BYTES) {
+            return;
+        }
+
+        let routes = routes(&route_to(name.clone()), &inbound, true);
+        let patterns = inbound.limit_matchers() + routes.iter().map(client_patterns).sum::<usize>();
+        if !self.charge(mesh_name, &first.key, (patterns * REGEX_MATCHERS) as u64 * MATCHER_BYTES) {
             return;
         }
 
@@ -532,7 +569,7 @@ impl Egress<'_> {
         let route_table = self.world.cache().routes.intern(&RouteTable {
             name: name.clone(),
             host: stat_prefix.clone(),
-            routes: routes(&route_to(name.clone()), &inbound, true),
+            routes,
             limits: std::mem::take(&mut inbound.request_limits),
             authorization: Some(mtls.clone()),
             rewrites_host: true,
@@ -551,6 +588,7 @@ impl Egress<'_> {
                 tracing: None,
             })
         } else {
+            self.limit_handshake_check(&mut mtls, &first.key);
             let rbac = mtls.tcp_filters(&name, &stat_prefix);
             let kind = FilterKind::TcpProxy {
                 clusters: vec![(name.clone(), 1)],
@@ -649,15 +687,22 @@ fn external_bytes(cluster: &ClusterPlan, access: &Access) -> u64 {
         address_bytes += per_second(OUTLIER_SWEEP_BYTES, outliers.interval);
     }
 
-    // The permissions of a TCP service are also compiled for its handshake.
-    let matcher_bytes = if cluster.http.is_some() { MATCHER_BYTES } else { 3 * MATCHER_BYTES };
-
     CLUSTER_BYTES
         + servers.len() as u64 * SERVER_BYTES
         + address_count(cluster) * address_bytes
         + tls
         + priorities * cluster.balancer.min_table_bytes()
-        + access.matchers() as u64 * matcher_bytes
+        + permission_matchers(access) as u64 * MATCHER_BYTES
+}
+
+/// Counts the regular expressions with which an inbound route recognizes its clients.
+fn client_patterns(route: &RoutePlan) -> usize {
+    let of_faults: usize = route.faults.iter().map(|(conditions, _)| conditions.len()).sum();
+    route.matches.headers.len() + of_faults
+}
+
+fn permission_matchers(access: &Access) -> usize {
+    access.matchers() + access.wildcards() * REGEX_MATCHERS
 }
 
 /// Returns how many addresses the servers of a cluster can resolve to.

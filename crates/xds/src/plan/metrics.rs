@@ -135,6 +135,7 @@ impl Sidecar<'_> {
             uses_mtls,
             route,
         });
+        listener.is_monitoring = true;
         listener.accepts_plaintext &= index.is_some() || !uses_mtls;
         self.plan.listeners.push(Shared::new(listener));
     }
@@ -187,7 +188,8 @@ impl Sidecar<'_> {
             routes,
             ..RouteTable::default()
         }));
-        let listener = ListenerPlan::new(Direction::Inbound, address, Handler::Probes(name));
+        let mut listener = ListenerPlan::new(Direction::Inbound, address, Handler::Probes(name));
+        listener.is_monitoring = true;
         self.plan.listeners.push(Shared::new(listener));
     }
 

@@ -294,10 +294,12 @@ impl Sidecar<'_> {
         service: &str,
         cluster: &Shared<ClusterPlan>,
     ) -> Shared<ClusterPlan> {
-        let checked = cluster.health_check.as_ref().and_then(|_| self.mesh.service(service));
-        let Some(checked) = checked else { return cluster.clone() };
+        let Some(check) = &cluster.health_check else { return cluster.clone() };
+        let Some(checked) = self.mesh.service(service) else { return cluster.clone() };
         let site = Site { zone: self.world.zone(), mesh: &self.mesh_name };
-        let Err(error) = self.memory_usage.charge_health_checks(site, checked) else {
+        let Err(error) =
+            self.memory_usage.charge_health_checks(site, checked, check.probe.weight())
+        else {
             return cluster.clone();
         };
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use higuma_api::enforcement::Enforcement;
 use higuma_policy::plan::{
@@ -35,6 +36,8 @@ pub(crate) struct ListenerPlan {
     pub(crate) accepts_plaintext: bool,
     pub(crate) tls: Option<Arc<TlsParams>>,
     pub(crate) connection_limit: Option<Rate>,
+    /// Whether it serves metrics or probes. Those need no permission, so their requests have low limits.
+    pub(crate) is_monitoring: bool,
     /// Whether it only gets connections from a [`Handler::Redirected`], and binds no port.
     pub(crate) is_virtual: bool,
     /// Whether a producer policy has set its timeouts.
@@ -56,6 +59,7 @@ impl ListenerPlan {
             accepts_plaintext: true,
             tls: None,
             connection_limit: None,
+            is_monitoring: false,
             is_virtual: false,
             has_producer_timeouts: false,
             external_servers: Vec::new(),
@@ -128,6 +132,11 @@ pub(crate) struct EgressChain {
     pub(crate) handler: Handler,
     /// For TCP, only the draining connections of an earlier HTTP chain use them. Those need the current permissions too.
     pub(crate) routes: Shared<RouteTable>,
+}
+
+impl EgressChain {
+    /// How long a TCP client's handshake can take. Its proxy gives up after the same time by default.
+    pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 }
 
 /// What a listener does with a connection.

@@ -11,6 +11,7 @@
 
 mod client_state;
 mod continuity;
+mod handshakes;
 mod in_flight;
 mod order;
 mod partial;
@@ -31,6 +32,7 @@ use crate::config::{Config, Encoded, NamedResource, ResourceType, ResourceUpdate
 use crate::envoy::chains;
 use crate::names;
 use crate::world::Versions;
+use handshakes::StaleHandshakes;
 use in_flight::{AckStatus, InFlight};
 use subscription::Subscription;
 
@@ -85,6 +87,8 @@ pub struct Session {
     checking_meshes: BTreeSet<Arc<str>>,
     /// The names of the clusters in [`resumed_moves`].
     resumed_moves: BTreeSet<Arc<str>>,
+    /// By the name of their cluster.
+    stale_handshakes: BTreeMap<Arc<str>, StaleHandshakes>,
 }
 
 impl Session {
@@ -130,6 +134,7 @@ impl Session {
     ) -> Vec<DeltaDiscoveryResponse> {
         let standby = config.listeners.values().flat_map(|listener| &listener.refs().standby);
         self.standby = standby.cloned().collect();
+        self.track_handshakes(&config.listeners);
         self.continue_listeners(&mut config.listeners, true);
         self.add_standby(&mut config);
         for kind in ResourceType::ALL {

@@ -164,7 +164,12 @@ fn hold_external_servers(session: &Session, pending: &mut Vec<NamedResource>) {
     let is_changed = |(name, _): &NamedResource| {
         names::is_at_egress(name) && (clusters.has(name) || clusters.is_in_flight(name))
     };
-    if pending.iter().any(is_changed) && session.is_listening() && !are_listeners_warm(session) {
+    if !session.is_listening() {
+        return;
+    }
+
+    pending.retain(|(name, _)| !session.has_stale_handshakes(name));
+    if pending.iter().any(is_changed) && !are_listeners_warm(session) {
         pending.retain(|cluster| !is_changed(cluster));
     }
 }

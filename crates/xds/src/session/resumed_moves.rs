@@ -14,6 +14,10 @@ use crate::envoy::have_different_servers;
 impl Session {
     /// Updates the clusters whose previous servers must be removed before the rules change.
     pub(super) fn track_resumed_moves(&mut self) {
+        if self.target.is_none() {
+            return;
+        }
+
         let clusters = self.subscription(ResourceType::Cluster);
         if clusters.awaits_first() {
             let names = clusters.table().acked().map(|(name, ..)| name);

@@ -14,9 +14,12 @@ use envoy_types::pb::envoy::extensions::filters::network::tcp_proxy::v3::{TcpPro
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::Secret;
 use envoy_types::pb::google::rpc::Status;
 use envoy_types::util::pack_any;
+use higuma_api::enforcement::Enforcement;
+use higuma_policy::plan::Access;
 
 use super::*;
 use crate::config::{References, Resources};
+use crate::plan::{Authorization, EgressChain};
 use ResourceType::{
     Cluster as Cds, Endpoints as Eds, Listener as Lds, Route as Rds, Secret as Sds,
 };
@@ -669,6 +672,53 @@ fn new_servers_of_an_egress_wait_for_its_permissions() {
     let ack =
         DeltaDiscoveryRequest { response_nonce: responses[0].nonce.clone(), ..subscribe(Lds, &[]) };
     assert_eq!(upserted(&session.on_request(&ack).unwrap()), ["external|shop|"]);
+}
+
+#[test]
+fn new_servers_of_an_egress_wait_for_handshakes_with_earlier_permissions() {
+    let revision = |servers: &str, access: Access| {
+        let listener = Listener { stat_prefix: format!("{access:?}"), ..Listener::default() };
+        let permissions = Authorization {
+            mesh: "shop".into(),
+            access: Arc::new(access),
+            previous_access: Vec::new(),
+            trust_domains: BTreeSet::new(),
+            enforcement: Enforcement::Handshake,
+        };
+        let handshake_checks = [("external|shop|".into(), permissions)].into();
+        let refs = References { handshake_checks, ..References::default() };
+        let listeners = [("listener".into(), Encoded::new(listener, refs))].into();
+        Config { listeners, ..config(&format!("external|shop|@{servers}"), "", "") }
+    };
+    let sends_cluster = |session: &mut Session, config: Config| {
+        let mut responses =
+            session.on_config(Config { endpoints: Resources::new(), ..config }, at_version(2));
+        let mut names = Vec::new();
+        while let Some(response) = responses.pop() {
+            responses.extend(session.request(ack(&response)));
+            names.extend(response.resources.into_iter().map(|resource| resource.name));
+        }
+        names.iter().any(|name| name == "external|shop|")
+    };
+
+    let denial = revision("second", Access::default());
+    let deletion = config("", "listener", "");
+    for change in [denial, deletion] {
+        let mut session = synced_session(&config("", "listener", ""));
+        assert!(sends_cluster(&mut session, revision("first", Access::allow_all())));
+        assert!(sends_cluster(&mut session, revision("second", Access::allow_all())));
+
+        assert!(!sends_cluster(&mut session, change));
+        assert!(!sends_cluster(&mut session, revision("private", Access::default())));
+
+        #[expect(clippy::disallowed_methods, reason = "only the clock can create an Instant")]
+        let now = std::time::Instant::now();
+        let deadline = now + EgressChain::HANDSHAKE_TIMEOUT;
+        assert_eq!(session.on_time(now), []);
+        assert_eq!(session.deadline(), Some(deadline));
+        assert_eq!(upserted(&session.on_time(deadline)), ["external|shop|"]);
+        assert_eq!(session.deadline(), None);
+    }
 }
 
 #[test]

@@ -403,9 +403,10 @@ fn remote_localities(
     local: &Instances,
     problems: &mut Vec<Problem>,
 ) -> (Localities, u64) {
-    let mut zones = match has_sni(service, tags) {
-        true => remote_zones(service, matching, local, problems),
-        false => BTreeMap::new(),
+    let mut zones = if has_sni(service, tags) {
+        remote_zones(service, matching, local, problems)
+    } else {
+        BTreeMap::new()
     };
     let priority = |zone: &str| match preference {
         Some(preference) => preference.locality.priority(&service.settings.zone, zone),

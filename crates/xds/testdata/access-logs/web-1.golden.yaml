@@ -28,6 +28,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
       typedConfig:
@@ -122,6 +123,7 @@ clusters:
                 address: otel.example.com
                 portValue: 4317
     name: opentelemetry|otel.example.com:4317
+    perConnectionBufferLimitBytes: 32768
     type: STRICT_DNS
     typedExtensionProtocolOptions:
       envoy.extensions.upstreams.http.v3.HttpProtocolOptions:

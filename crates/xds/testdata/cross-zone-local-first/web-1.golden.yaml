@@ -28,6 +28,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
       typedConfig:
@@ -107,6 +108,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
       typedConfig:
@@ -220,6 +222,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
       typedConfig:
@@ -298,6 +301,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
       typedConfig:

@@ -791,7 +791,7 @@ listeners:
                         safeRegex:
                           googleRe2: {}
                           regex: >-
-                            api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,team=a)?(?:,version=v2)?\}
+                            (?:.\x00)?api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,team=a)?(?:,version=v2)?\}
                 - onMatch:
                     action:
                       name: chain
@@ -809,7 +809,7 @@ listeners:
                         safeRegex:
                           googleRe2: {}
                           regex: >-
-                            api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,version=v1)?\}
+                            (?:.\x00)?api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,version=v1)?\}
           predicate:
             singlePredicate:
               input:

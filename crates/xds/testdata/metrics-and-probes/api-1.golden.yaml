@@ -121,17 +121,11 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
-            maxHeadersCount: 1000
           forwardClientCertDetails: SANITIZE_SET
           http2ProtocolOptions:
-            allowConnect: true
-            maxConcurrentStreams: 2147483647
-            maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
-            maxOutboundFrames: 1000000
-            overrideStreamErrorOnInvalidHttpMessage: true
-            streamResetBurst: "100000"
-            streamResetRate: "100000"
+            initialConnectionWindowSize: 65535
+            initialStreamWindowSize: 65535
+            maxConcurrentStreams: 8
           httpFilters:
           - name: envoy.filters.http.rbac
             typedConfig:
@@ -203,7 +197,7 @@ listeners:
                 header:
                   key: x-higuma-undelivered
                   value: "true"
-          maxRequestHeadersKb: 1024
+          maxRequestHeadersKb: 16
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
             typedConfig:
@@ -259,6 +253,7 @@ listeners:
           type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
     listenerFiltersTimeout: 1s
     name: inbound:10.0.0.1:5670
+    perConnectionBufferLimitBytes: 16384
     tcpKeepalive:
       keepaliveInterval: 30
       keepaliveProbes: 4
@@ -469,17 +464,11 @@ listeners:
         typedConfig:
           "@type": >-
             type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
-          commonHttpProtocolOptions:
-            maxHeadersCount: 1000
+          commonHttpProtocolOptions: {}
           http2ProtocolOptions:
-            allowConnect: true
-            maxConcurrentStreams: 2147483647
-            maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
-            maxOutboundFrames: 1000000
-            overrideStreamErrorOnInvalidHttpMessage: true
-            streamResetBurst: "100000"
-            streamResetRate: "100000"
+            initialConnectionWindowSize: 65535
+            initialStreamWindowSize: 65535
+            maxConcurrentStreams: 8
           httpFilters:
           - name: envoy.filters.http.router
             typedConfig:
@@ -492,7 +481,7 @@ listeners:
             ignoreHttp11Upgrade:
             - safeRegex:
                 regex: (?i)tls/.*|[^stw].*
-          maxRequestHeadersKb: 1024
+          maxRequestHeadersKb: 16
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
             typedConfig:
@@ -513,6 +502,7 @@ listeners:
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
     name: inbound:10.0.0.1:9000
+    perConnectionBufferLimitBytes: 16384
     tcpKeepalive:
       keepaliveInterval: 30
       keepaliveProbes: 4

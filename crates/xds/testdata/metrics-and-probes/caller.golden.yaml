@@ -28,6 +28,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
       typedConfig:
@@ -174,16 +175,10 @@ listeners:
                     [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
           commonHttpProtocolOptions:
             idleTimeout: 7200s
-            maxHeadersCount: 1000
           http2ProtocolOptions:
-            allowConnect: true
-            maxConcurrentStreams: 2147483647
-            maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
-            maxOutboundFrames: 1000000
-            overrideStreamErrorOnInvalidHttpMessage: true
-            streamResetBurst: "100000"
-            streamResetRate: "100000"
+            initialConnectionWindowSize: 65535
+            initialStreamWindowSize: 65535
+            maxConcurrentStreams: 8
           httpFilters:
           - disabled: true
             name: envoy.filters.http.local_ratelimit
@@ -251,7 +246,7 @@ listeners:
                 header:
                   key: x-higuma-undelivered
                   value: "true"
-          maxRequestHeadersKb: 1024
+          maxRequestHeadersKb: 16
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
             typedConfig:
@@ -274,6 +269,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-7200000ms-headers-0ms
     name: inbound:10.0.0.2:1234
+    perConnectionBufferLimitBytes: 16384
     tcpKeepalive:
       keepaliveInterval: 30
       keepaliveProbes: 4

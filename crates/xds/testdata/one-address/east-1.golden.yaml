@@ -592,7 +592,7 @@ listeners:
                         safeRegex:
                           googleRe2: {}
                           regex: >-
-                            api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,version=v2)?\}
+                            (?:.\x00)?api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,version=v2)?\}
           predicate:
             singlePredicate:
               input:

@@ -136,7 +136,7 @@ filters:
                 - authenticated:
                     principalName:
                       safeRegex:
-                        regex: kuma://team\.a/[^/]+
+                        regex: ^kuma://team\.a/[^/]+
                 - authenticated:
                     principalName:
                       exact: kuma://version/v1

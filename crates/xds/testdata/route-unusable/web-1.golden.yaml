@@ -32,6 +32,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
       typedConfig:
@@ -144,6 +145,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
       typedConfig:

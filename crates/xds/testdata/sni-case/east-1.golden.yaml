@@ -418,7 +418,7 @@ listeners:
                         safeRegex:
                           googleRe2: {}
                           regex: >-
-                            api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,version=v1)?\}
+                            (?:.\x00)?api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,version=v1)?\}
           predicate:
             singlePredicate:
               input:

@@ -53,6 +53,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
       typedConfig:
@@ -132,6 +133,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
       typedConfig:

@@ -790,6 +790,38 @@ fn producer_pays_for_the_endpoints_that_its_clients_check() {
 }
 
 #[test]
+fn producer_pays_for_the_expanded_requests_of_its_checks() {
+    let checked = |value: String| {
+        let headers = json!({"add": [{"name": "x-time", "value": value}]});
+        let check = producer_policy(
+            "MeshHealthCheck",
+            "check",
+            json!({"http": {"requestHeadersToAdd": headers}}),
+        );
+        configure((1..100).map(pod).chain([check]))
+    };
+    assert_eq!(skipped(&checked("cc".repeat(2000))), [""; 0]);
+    assert_eq!(skipped(&checked(format!("%START_TIME({})%", "%c".repeat(2000)))), ["check"]);
+}
+
+#[test]
+fn checks_of_a_producer_have_small_buffers_and_their_own_connections() {
+    let cluster = |check: &Value| {
+        let config = configure([check.clone()]).config;
+        Cluster::decode(&*config.clusters[SERVICE].any().value).unwrap()
+    };
+
+    let mut check =
+        producer_policy("MeshHealthCheck", "check", json!({"http": {}, "reuseConnection": true}));
+    let checked = cluster(&check);
+    assert_eq!(checked.per_connection_buffer_limit_bytes.unwrap().value, 16 << 10);
+    assert!(!checked.health_checks[0].reuse_connection.unwrap().value);
+
+    check["labels"] = json!({});
+    assert!(cluster(&check).health_checks[0].reuse_connection.unwrap().value);
+}
+
+#[test]
 fn only_mirrored_requests_are_limited() {
     let mirror = json!({"backendRef": {"kind": "MeshService", "name": SERVICE}});
     let mut rule = rule("PathPrefix", "/");
@@ -977,6 +1009,38 @@ fn long_tags_do_not_lengthen_the_cluster_names_of_an_egress() {
     let clusters = configure_zone_proxy(Kind::ZoneEgress, [service]).config.clusters;
     assert_eq!(clusters.len(), 2);
     assert!(clusters.keys().all(|name| name.len() < 255));
+}
+
+/// Configures an egress with TCP `services`, whose permission names 100 tags with this `value`.
+fn egress_with_tagged_callers(services: usize, value: &str) -> ProxyConfig {
+    let sources = (0..100).map(|number| json!({"match": {format!("t{number}"): value}}));
+    let permission = json!({
+        "type": "TrafficPermission", "mesh": "default", "name": "many",
+        "sources": Value::from_iter(sources), "destinations": [{"match": {"kuma.io/service": "*"}}],
+    });
+    let services = (0..services).map(|number| json!({
+        "type": "ExternalService", "mesh": "default", "name": format!("s{number}"),
+        "tags": {"kuma.io/service": format!("s{number}")}, "networking": {"address": "192.0.2.1:80"},
+    }));
+    configure_zone_proxy(Kind::ZoneEgress, services.chain([permission]))
+}
+
+#[test]
+fn egress_charges_more_for_wildcards_in_permissions() {
+    assert_eq!(egress_with_tagged_callers(400, "a").config.clusters.len(), 400);
+    assert!(egress_with_tagged_callers(400, "*").config.clusters.len() < 320);
+}
+
+#[test]
+fn egress_limits_the_permissions_that_it_compiles_for_handshakes() {
+    let compiled = |services: usize| {
+        let configured = egress_with_tagged_callers(services, "a");
+        assert_eq!(skipped(&configured), [""; 0]);
+        let (_, listener) = configured.config.listeners.first_key_value().unwrap();
+        String::from_utf8_lossy(&listener.any().value).matches("%CEL(").count()
+    };
+    assert_eq!(compiled(10), 10);
+    assert!(compiled(100) < 90);
 }
 
 #[test]

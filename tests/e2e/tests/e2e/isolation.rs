@@ -687,7 +687,7 @@ async fn move_with_permissions(protocol: &str, proxy: &str) -> Result<()> {
         // The proxy misses the next move, and gets it on a new stream.
         lab.apply(&closed).await?;
         lab.signal(proxy, Signal::STOP)?;
-        lab.restart("east").await?;
+        lab.restart("remote").await?;
         apply(&lab, &open, "--yes").ok().await?;
         eventually("the zone has the move", || async {
             let zone = lab.rest("east")?;
@@ -723,7 +723,7 @@ async fn tcp_caller_reaches_only_the_external_servers_that_it_was_allowed() -> R
 
 #[tokio::test]
 async fn direct_caller_reaches_only_the_external_servers_that_it_was_allowed() -> Result<()> {
-    move_with_permissions("http", "web").await
+    move_with_permissions("http", "web-dp").await
 }
 
 #[tokio::test]

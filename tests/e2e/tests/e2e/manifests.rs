@@ -66,6 +66,7 @@ async fn metrics_port_aggregates_and_reports_conflicts() -> Result<()> {
         assert!(metrics.contains(expected), "{expected} not found in {metrics}");
     }
     assert_eq!(endpoint.get("/stats").await?.status, 404);
+    assert_eq!(endpoint.get(&"/long".repeat(4000)).await?.status, 431);
 
     // A second proxy on the same address cannot have the port, but still carries traffic.
     let (path, address) = ("proxies/second.yaml", lab.address("web")?);
@@ -112,6 +113,7 @@ async fn dataplane_template_supports_probes_and_constraints() -> Result<()> {
     assert_eq!(wait_for_ok(&outbound, "/").await?.instance()?, "backend");
     assert_eq!(wait_for_ok(&probes, "/app/ready").await?.instance()?, "shop");
     assert_eq!(probes.get("/").await?.status, 404);
+    assert_eq!(probes.get(&"/long".repeat(4000)).await?.status, 431);
     let mut inbound = lab.local("shop", app.port())?.http().await?;
     assert!(inbound.get("/").await.is_err(), "the inbound must require mTLS");
 
