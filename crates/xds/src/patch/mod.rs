@@ -1,7 +1,6 @@
 //! MeshProxyPatch and ProxyTemplate, which change the encoded resources.
 //!
-//! A patch that fails costs only itself: one that does not fit a resource is skipped there, and one that
-//! Envoy rejects is skipped for that proxy.
+//! A patch that does not fit a resource, or with which Envoy rejects it, is skipped only for that resource.
 
 mod budget;
 mod edit;
@@ -27,11 +26,17 @@ use crate::proxy::{Problem, Proxy};
 /// A hash of a patch, including its policy.
 type PatchId = Arc<str>;
 
-/// A resource that patches have changed or added.
+/// The type and the name of a resource.
+type ResourceKey = (ResourceType, Arc<str>);
+
+/// A resource that patches select or add.
 #[derive(Debug, Clone)]
 pub(crate) struct Patched {
-    kind: ResourceType,
-    name: Arc<str>,
+    key: ResourceKey,
+    /// Its version without patches. Empty if only a patch adds it.
+    original: String,
+    /// The patches that its [`PatchStatus`] excludes.
+    skipped: Vec<PatchId>,
     outcome: Arc<Outcome>,
 }
 
@@ -255,20 +260,30 @@ pub(crate) fn apply(
         return Vec::new();
     };
     let (patches, cache, mut patched) = (&whole.settings.patches, &whole.patches, Vec::new());
-    let active: Vec<_> =
-        (0..patches.len()).filter(|index| proxy.patches.allows(&cache.ids[*index])).collect();
     // An added resource is subject only to the later patches.
     let mut since = HashMap::new();
-    for &index in &active {
-        let Some((name, resource)) = added(&cache.ids[index], &patches[index]) else { continue };
-        let (kind, applied) = (resource_type(&patches[index]), vec![cache.ids[index].clone()]);
-        config.resources_mut(kind).insert(name.clone(), resource.clone());
-        since.insert((kind, name.clone()), index);
-        patched.push(Patched {
-            kind,
-            name,
-            outcome: Arc::new(Outcome { resource: Some(resource), applied, ..Outcome::default() }),
-        });
+    let mut originals = HashMap::new();
+    for (index, (id, patch)) in cache.ids.iter().zip(patches).enumerate() {
+        let Some((name, resource)) = added(id, patch) else { continue };
+        let key = (resource_type(patch), name.clone());
+        let resources = config.resources_mut(key.0);
+        let replaced = resources.get(&name).map_or("", |replaced| replaced.version());
+        let original = originals.entry(key.clone()).or_insert_with(|| replaced.to_owned()).clone();
+        if proxy.patches.skips(&key, &original, id) {
+            patched.push(Patched {
+                key,
+                original,
+                skipped: vec![id.clone()],
+                outcome: Arc::default(),
+            });
+            continue;
+        }
+
+        resources.insert(name, resource.clone());
+        since.insert(key.clone(), index);
+        let outcome =
+            Outcome { resource: Some(resource), applied: vec![id.clone()], ..Outcome::default() };
+        patched.push(Patched { key, original, skipped: Vec::new(), outcome: Arc::new(outcome) });
     }
 
     let mesh = proxy.key.mesh();
@@ -282,21 +297,28 @@ pub(crate) fn apply(
         config.resources_mut(kind).retain(|name, resource| {
             let key = (kind, name.clone());
             let (subject, first) = (subjects.get(&key).unwrap_or(&none), since.get(&key));
-            let selected = active.iter().filter(|index| {
-                Some(*index) > first
-                    && resource_type(&patches[**index]) == kind
-                    && subject.is_selected(name, &patches[**index])
+            let selected = (0..patches.len()).filter(|index| {
+                Some(index) > first
+                    && resource_type(&patches[*index]) == kind
+                    && subject.is_selected(name, &patches[*index])
             });
-            let mut selected: Vec<_> = selected.copied().collect();
+            let mut selected: Vec<_> = selected.collect();
             for index in selected.extract_if(.., |index| !budget.allows(&patches[*index])) {
                 over_quota.insert(&patches[index].policy);
             }
             if selected.is_empty() || resource.refs().is_placeholder {
                 return true;
             }
+
+            let original = originals.remove(&key).unwrap_or_else(|| resource.version().to_owned());
+            let is_skipped =
+                |index: &mut usize| proxy.patches.skips(&key, &original, &cache.ids[*index]);
+            let skipped =
+                selected.extract_if(.., is_skipped).map(|index| cache.ids[index].clone()).collect();
+
             let outcome = cache.get_or_apply(resource, patches, selected, budget.share());
             budget.charge(&outcome.budgets);
-            patched.push(Patched { kind, name: key.1, outcome: outcome.clone() });
+            patched.push(Patched { key, original, skipped, outcome: outcome.clone() });
             outcome.resource.clone().map(|new| *resource = new).is_some()
         });
     }
@@ -312,9 +334,10 @@ pub(crate) fn apply(
 
     let failed: HashMap<_, _> =
         patched.iter().flat_map(|it| &it.outcome.failed).map(|(id, reason)| (id, reason)).collect();
+    let skipped = BTreeSet::from_iter(patched.iter().flat_map(|it| &it.skipped));
     for (id, patch) in cache.ids.iter().zip(patches) {
-        let rejected =
-            proxy.patches.rejection(id).map(|error| format!("Envoy rejected it: {error}"));
+        let error = proxy.patches.rejection(id).filter(|_| skipped.contains(id));
+        let rejected = error.map(|error| format!("Envoy rejected it: {error}"));
         let Some(reason) = rejected.or_else(|| failed.get(id).map(ToString::to_string)) else {
             continue;
         };

@@ -250,6 +250,11 @@ impl Session {
         ResourceType::ALL.into_iter().flat_map(rejected).collect()
     }
 
+    /// Returns whether a response of this type is in flight.
+    pub(crate) fn awaits_ack(&self, kind: ResourceType) -> bool {
+        self.subscription(kind).awaits_ack()
+    }
+
     /// Returns whether the client has acknowledged this version of a cluster, and no other is on its way.
     pub(crate) fn has_only_cluster(&self, name: &Arc<str>, cluster: &Encoded) -> bool {
         let clusters = self.subscription(ResourceType::Cluster);

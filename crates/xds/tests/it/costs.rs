@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use envoy_types::pb::envoy::config::cluster::v3::Cluster;
 use envoy_types::pb::envoy::config::listener::v3::Listener;
 use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryRequest;
+use envoy_types::pb::google::rpc::Status;
 use higuma_meter::{Limits, Steps};
 use higuma_model::{Account, Delta, Key, Kind, Loopback, Owner, QuotaScope, Quotas};
 use higuma_xds::{
@@ -819,6 +820,91 @@ fn checks_of_a_producer_have_small_buffers_and_their_own_connections() {
 
     check["labels"] = json!({});
     assert!(cluster(&check).health_checks[0].reuse_connection.unwrap().value);
+}
+
+/// A sidecar whose Envoy rejects the clusters that have both a health check and the name `patched` in statistics.
+struct StrictSidecar {
+    proxy: Proxy,
+    session: Session,
+}
+
+impl StrictSidecar {
+    fn connect() -> Self {
+        let config = configure([]).config;
+        let mut session = Session::new();
+        for kind in ResourceType::ALL {
+            let subscription = DeltaDiscoveryRequest {
+                type_url: kind.url(),
+                resource_names_subscribe: config
+                    .resources(kind)
+                    .keys()
+                    .map(ToString::to_string)
+                    .collect(),
+                ..Default::default()
+            };
+            session.on_request(&subscription).unwrap();
+        }
+        Self { proxy: web(), session }
+    }
+
+    /// Returns the configuration that Envoy accepts in the end.
+    fn load(&mut self, world: &World) -> ProxyConfig {
+        let is_invalid = |cluster: Cluster| {
+            cluster.alt_stat_name == "patched" && !cluster.health_checks.is_empty()
+        };
+
+        for _ in 0..10 {
+            let configured = higuma_xds::configure(world, &self.proxy, cases::identity());
+            let mut responses = self.session.on_config(configured.config.clone(), world.versions());
+            while let Some(response) = responses.pop() {
+                let mut bodies =
+                    response.resources.into_iter().filter_map(|resource| resource.resource);
+                let is_rejected = response.type_url == ResourceType::Cluster.url()
+                    && bodies.any(|body| Cluster::decode(&*body.value).is_ok_and(is_invalid));
+                let error = Status { message: "invalid cluster".to_owned(), ..Status::default() };
+                let answer = DeltaDiscoveryRequest {
+                    type_url: response.type_url,
+                    response_nonce: response.nonce,
+                    error_detail: is_rejected.then_some(error),
+                    ..Default::default()
+                };
+                responses.extend(self.session.on_request(&answer).unwrap());
+            }
+
+            if !self.proxy.update(&configured.dependencies.state, &self.session) {
+                assert!(self.proxy.patches.is_settled(&configured.dependencies.state));
+                return configured;
+            }
+        }
+        panic!("the patches do not settle");
+    }
+}
+
+#[test]
+fn producer_can_make_a_patch_fail_only_for_its_own_cluster() {
+    let patch = |name: &str, value: &str| {
+        let change = json!({"cluster": {"operation": "Patch", "value": value}});
+        policy("MeshProxyPatch", name, json!({"default": {"appendModifications": [change]}}))
+    };
+    let patches = [patch("rename", "altStatName: patched"), patch("other", "connectTimeout: 9s")];
+    let check = producer_policy("MeshHealthCheck", "check", json!({"http": {}}));
+    let with_check = world(patches.iter().cloned().chain([check]));
+    let without_check = world(patches);
+
+    // The first conflict is on a new stream, and the second after Envoy has accepted both patches.
+    let mut sidecar = StrictSidecar::connect();
+    for _ in 0..2 {
+        let configured = sidecar.load(&with_check);
+        assert_eq!(skipped(&configured), ["rename"]);
+        assert!(configured.config.clusters.len() > 1);
+        for cluster in configured.config.clusters.values() {
+            let cluster = Cluster::decode(&*cluster.any().value).unwrap();
+            assert_eq!(cluster.alt_stat_name == "patched", cluster.name != SERVICE);
+            assert_eq!(cluster.connect_timeout.unwrap().seconds, 9);
+        }
+
+        assert_eq!(skipped(&sidecar.load(&without_check)), [""; 0]);
+    }
 }
 
 #[test]
