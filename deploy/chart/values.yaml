@@ -61,6 +61,8 @@ injector:
 
 sidecar:
   tokenExpirationSeconds: 172800
+  # Close the connections of denied HTTP callers instead of answering 403. Applies to new pods.
+  closeDeniedConnections: false
   resources:
     requests: {cpu: 20m, memory: 48Mi}
 

@@ -3,6 +3,7 @@
 
 mod issued;
 mod otlp;
+mod queue;
 mod select;
 mod text;
 
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use higuma_model::spec::TransparentProxying;
 use higuma_serve::axum::Router;
 use higuma_serve::axum::body::Body;
@@ -25,6 +27,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 pub(crate) use issued::IssuedConfigs;
+use queue::ScrapeQueue;
 use text::{Families, escape_label};
 
 use crate::call::{self, CallError};
@@ -32,6 +35,10 @@ use crate::{Admin, AdminAddress};
 
 /// Hex-encoded JSON. Envoy overwrites any value from the client.
 const SCRAPE_CONFIG_HEADER: &str = "x-higuma-metrics";
+/// The client's address, which Envoy sets as well.
+const SCRAPER_HEADER: &str = "x-higuma-scraper";
+/// The kernel would otherwise take megabytes of a response that is not read, and end its turn.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// Distinguishes series if several applications are scraped.
 const APPLICATION_LABEL: &str = "higuma_application";
 /// Shorter than Prometheus' default scrape timeout.
@@ -69,6 +76,7 @@ struct Scraper {
     is_transparent: bool,
     exporter: otlp::Exporter,
     issued: Arc<IssuedConfigs>,
+    queue: ScrapeQueue,
 }
 
 /// Binds a loopback port: `preferred` if it is free, otherwise any.
@@ -80,6 +88,7 @@ pub(crate) async fn bind(preferred: Option<u16>) -> std::io::Result<(TcpListener
         Ok(listener) => listener,
         Err(_) => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?,
     };
+    rustix::net::sockopt::set_socket_send_buffer_size(&listener, SEND_BUFFER_BYTES)?;
     let address = listener.local_addr()?;
     Ok((listener, address))
 }
@@ -92,7 +101,15 @@ pub(crate) fn router(
     let client = call::client(None, SCRAPE_TIMEOUT)?;
     let exporter = otlp::Exporter::new();
     let envoy = Admin::new(&admin)?;
-    let scraper = Arc::new(Scraper { envoy, admin, client, is_transparent, exporter, issued });
+    let scraper = Arc::new(Scraper {
+        envoy,
+        admin,
+        client,
+        is_transparent,
+        exporter,
+        issued,
+        queue: ScrapeQueue::new(),
+    });
     Ok(Router::new()
         .route("/metrics", get(handle))
         .route("/export", get(export))
@@ -118,8 +135,18 @@ async fn handle(
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
     let config = requested_config(&scraper, &headers)?;
+    let address = headers.get(SCRAPER_HEADER).and_then(|value| value.to_str().ok());
+    let Some(turn) = scraper.queue.wait_for_turn(address.unwrap_or_default()).await else {
+        let reason = "too many scrapes from this address are waiting; send one at a time";
+        return Err((StatusCode::TOO_MANY_REQUESTS, reason.to_owned()));
+    };
+
     let metrics = collect(&scraper, &config).await?;
-    Ok(([(header::CONTENT_TYPE, TEXT_FORMAT)], metrics).into_response())
+    let chunks = metrics.into_data_stream().inspect(move |_| {
+        // The turn lasts as long as the body.
+        let _turn = &turn;
+    });
+    Ok(([(header::CONTENT_TYPE, TEXT_FORMAT)], Body::from_stream(chunks)).into_response())
 }
 
 /// Exports once. Envoy's health checks request this at the configured interval.

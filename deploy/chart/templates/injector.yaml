@@ -46,6 +46,9 @@ spec:
             - {name: HIGUMA_IMAGE_PULL_POLICY, value: {{ .Values.image.pullPolicy }}}
             - {name: HIGUMA_RESOURCES, value: {{ toJson (toJson .Values.sidecar.resources) }}}
             - {name: HIGUMA_TOKEN_SECONDS, value: "{{ toJson .Values.sidecar.tokenExpirationSeconds }}"}
+            {{- if .Values.sidecar.closeDeniedConnections }}
+            - {name: HIGUMA_CLOSE_DENIED_CONNECTIONS, value: "true"}
+            {{- end }}
 {{- define "higuma.webhook" }}
     admissionReviewVersions: [v1]
     sideEffects: None

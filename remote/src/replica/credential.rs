@@ -14,6 +14,10 @@ use higuma_xds::Identity;
 
 use crate::replica::verified::VerifiedProxy;
 
+/// Identifies nothing (RFC 6761). Envoy does not cache an empty list of DNS names, so without this it would parse a
+/// client's whole certificate again for each caller in the permissions, at each request.
+const PLACEHOLDER_DNS_NAME: &str = "proxy.invalid";
+
 /// Certificate lifetime unless the Mesh sets one (Kuma's default).
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -301,7 +305,11 @@ fn issue(
         return Err(CaError::ZoneCaExpired);
     }
     let lifetime = lifetime.min(Duration::from_secs(remaining));
-    let subject = Subject { uris: uris.to_vec(), ..Subject::default() };
+    let subject = Subject {
+        uris: uris.to_vec(),
+        dns: vec![PLACEHOLDER_DNS_NAME.to_owned()],
+        ..Subject::default()
+    };
     let issued = authority.issue(&subject, lifetime)?;
     let chain_pem = issued.certificate_pem + &intermediate;
     Ok(Issued { chain_pem, key_pem: issued.key_pem, lifetime })
@@ -365,6 +373,20 @@ mod tests {
             "kuma://version/v1",
         ];
         assert_eq!(issued(&state(Some(&authority())), at(0, 0)).uris, expected);
+    }
+
+    #[test]
+    fn certificate_has_a_dns_name_for_envoy_to_cache() {
+        use x509_parser::extensions::GeneralName;
+
+        let state = state(Some(&authority()));
+        let credential = Credential::for_proxy(&state, ("east", "default"), &web(), None, at(0, 0));
+        let credential = credential.unwrap().unwrap();
+        let (_, pem) =
+            x509_parser::pem::parse_x509_pem(&credential.identity.cert_chain_pem).unwrap();
+        let certificate = pem.parse_x509().unwrap();
+        let names = certificate.subject_alternative_name().unwrap().unwrap();
+        assert!(names.value.general_names.contains(&GeneralName::DNSName(PLACEHOLDER_DNS_NAME)));
     }
 
     #[test]

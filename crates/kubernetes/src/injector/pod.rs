@@ -135,6 +135,9 @@ pub(crate) struct Settings {
     /// The kubelet replaces it after a day, or after 80% of its lifetime if that is earlier.
     #[arg(long, env = "HIGUMA_TOKEN_SECONDS", value_name = "N", default_value_t = 172_800)]
     pub(crate) token_seconds: u32,
+    /// Make sidecars close the connections of denied HTTP callers instead of answering 403
+    #[arg(long, env = "HIGUMA_CLOSE_DENIED_CONNECTIONS")]
+    pub(crate) close_denied_connections: bool,
 }
 
 /// Everything that an injection depends on, besides the pod.
@@ -340,6 +343,9 @@ impl Injection<'_> {
             field("HOST_IP", "status.hostIP"),
         ];
         env.extend(items(&container["env"]).iter().cloned());
+        if self.settings.close_denied_connections {
+            env.push(variable("HIGUMA_CLOSE_DENIED_CONNECTIONS", "true"));
+        }
         for (name, value) in variables(annotation(pod, ENV_VARS)).flatten() {
             env.retain(|known| known["name"] != name);
             env.push(json!({"name": name, "value": value}));

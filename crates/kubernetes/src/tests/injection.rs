@@ -7,7 +7,13 @@ fn inject(changes: &Value, container: &Value) -> anyhow::Result<(Value, Vec<Stri
     json_patch::merge(&mut pod, changes);
     json_patch::merge(&mut pod["spec"]["containers"][0], container);
     let (image, image_pull_policy) = ("higuma".to_owned(), "Never".to_owned());
-    let settings = &Settings { image, image_pull_policy, resources: json!({}), token_seconds: 600 };
+    let settings = &Settings {
+        image,
+        image_pull_policy,
+        resources: json!({}),
+        token_seconds: 600,
+        close_denied_connections: true,
+    };
     let (mesh, control_plane, ca, patches) = Default::default();
     let (namespace, secret) = ("shop", "secret");
     Injection { settings, namespace, mesh, control_plane, ca, patches, secret }.apply(&pod)
@@ -93,5 +99,19 @@ fn drain_hook_leaves_half_of_the_grace_period_to_the_application() {
         let (pod, _) = inject(&changes, &json!({})).unwrap();
         let hook = &pod["spec"]["containers"][0]["lifecycle"]["preStop"];
         assert_eq!(hook["httpGet"]["path"].as_str(), path, "{grace:?}");
+    }
+}
+
+#[test]
+fn pod_overrides_the_default_for_denied_connections() {
+    const NAME: &str = "HIGUMA_CLOSE_DENIED_CONNECTIONS";
+    let opt_out =
+        json!({"metadata": {"annotations": {"kuma.io/sidecar-env-vars": format!("{NAME}=false")}}});
+    for (changes, expected) in [(json!({}), "true"), (opt_out, "false")] {
+        let (pod, _) = inject(&changes, &json!({})).unwrap();
+        let variables = pod["spec"]["initContainers"][1]["env"].as_array().unwrap();
+        let matching: Vec<_> =
+            variables.iter().filter(|variable| variable["name"] == NAME).collect();
+        assert_eq!(matching, [&json!({"name": NAME, "value": expected})]);
     }
 }

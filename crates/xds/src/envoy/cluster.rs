@@ -227,19 +227,20 @@ fn set_balancer(cluster: &mut pb::Cluster, balancer: LoadBalancer) {
 /// Returns how much Envoy reads from one server before it turns to other connections, if the default of 1 MiB would let
 /// another owner's server stall it or fill its memory.
 fn buffer_limit(plan: &ClusterPlan) -> Option<u32> {
-    if let Some(check) = &plan.health_check
-        && let HealthProbe::Tcp { receive, .. } = &check.probe
-        && !receive.is_empty()
-    {
-        let expected_bytes: usize = receive.iter().map(Vec::len).sum();
-        return u32::try_from(TCP_CHECK_BUFFER_BYTES + expected_bytes).ok();
-    }
     if has_http_check(plan) {
         return Some(HTTP_CHECK_BUFFER_BYTES);
     }
+    if plan.http.is_some_and(|pool| pool.is_http2) && !is_application(plan) {
+        return Some(HTTP2_BUFFER_BYTES);
+    }
 
-    let is_http2 = plan.http.is_some_and(|pool| pool.is_http2);
-    (is_http2 && !is_application(plan)).then_some(HTTP2_BUFFER_BYTES)
+    match &plan.health_check.as_ref()?.probe {
+        HealthProbe::Tcp { receive, .. } if !receive.is_empty() => {
+            let expected_bytes: usize = receive.iter().map(Vec::len).sum();
+            u32::try_from(TCP_CHECK_BUFFER_BYTES + expected_bytes).ok()
+        }
+        _ => None,
+    }
 }
 
 fn is_application(plan: &ClusterPlan) -> bool {

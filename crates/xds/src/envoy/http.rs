@@ -24,6 +24,8 @@ const MAX_MTLS_CONNECTION_SECS: i64 = 30;
 const PROBES: &str = "probes";
 const MONITORING_HEADERS_KIB: u32 = 16;
 const MONITORING_STREAMS: u32 = 8;
+/// The longest that a scrape takes, that its response waits to be read, and that its connection is reused.
+const SCRAPE_SECS: i64 = 30;
 /// The smallest HTTP/2 flow-control window that Envoy accepts.
 const MIN_WINDOW_BYTES: u32 = 65_535;
 
@@ -69,7 +71,7 @@ pub(super) fn manager(
 
 /// Lowers the limits of a listener that anyone can call. With the usual ones, one HTTP/2 connection could hold any
 /// amount of memory, at a thousand times the bytes that it sends.
-pub(super) fn limit_to_monitoring(manager: &mut hcm::HttpConnectionManager) {
+fn limit_to_monitoring(manager: &mut hcm::HttpConnectionManager) {
     manager.max_request_headers_kb = uint32(MONITORING_HEADERS_KIB);
     manager.common_http_protocol_options.get_or_insert_default().max_headers_count = None;
     manager.http2_protocol_options = Some(Http2ProtocolOptions {
@@ -78,6 +80,18 @@ pub(super) fn limit_to_monitoring(manager: &mut hcm::HttpConnectionManager) {
         initial_connection_window_size: uint32(MIN_WINDOW_BYTES),
         ..Default::default()
     });
+}
+
+/// Also discards the responses that a client does not read. The agent limits their rate, so this bounds their memory.
+pub(super) fn limit_to_scrapes(manager: &mut hcm::HttpConnectionManager) {
+    limit_to_monitoring(manager);
+    manager.stream_flush_timeout = seconds(SCRAPE_SECS);
+    // The flush timeout of earlier Envoys.
+    manager.stream_idle_timeout = seconds(SCRAPE_SECS);
+
+    let options = manager.common_http_protocol_options.get_or_insert_default();
+    options.max_stream_duration = seconds(SCRAPE_SECS);
+    options.max_connection_duration = seconds(SCRAPE_SECS);
 }
 
 /// Builds the connection manager for probes.

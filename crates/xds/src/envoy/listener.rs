@@ -54,7 +54,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             let listener = listener(plan, |mtls| {
                 let mut manager = http::manager(conf, plan.direction, mtls);
                 if plan.is_monitoring {
-                    http::limit_to_monitoring(&mut manager);
+                    http::limit_to_scrapes(&mut manager);
                 }
                 http_filters(conf, manager, plan.mtls.as_ref().filter(|_| mtls))
             });

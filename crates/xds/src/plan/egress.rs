@@ -10,7 +10,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use higuma_api::enforcement::Enforcement;
 use higuma_meter::Steps;
 use higuma_model::hostname::MAX_FILTERED_ADDRESSES;
 use higuma_model::spec::Tags;
@@ -472,7 +471,7 @@ impl Egress<'_> {
             return;
         }
 
-        mtls.enforcement = Enforcement::FirstByte;
+        mtls.exceeds_handshake_limit = true;
         let message = format!(
             "denied callers are connected to it until their first byte, because the permissions of the mesh's TCP \
              services name more than {MAX_HANDSHAKE_MATCHERS} tags at the egress"

@@ -24,6 +24,8 @@ use crate::proxy::Problem;
 
 /// Carries the scrape configuration to the agent (`dp`).
 const SCRAPE_CONFIG_HEADER: &str = "x-higuma-metrics";
+/// Tells the agent the address of a scraper.
+const SCRAPER_HEADER: &str = "x-higuma-scraper";
 /// Exports use the agent's port on the loopback addresses from this one.
 const FIRST_EXPORT_HOST: u8 = 100;
 const EXPORT_METHOD: &str = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export";
@@ -126,6 +128,11 @@ impl Sidecar<'_> {
         };
         let mut route = path_route(application, path, "/metrics");
         route.request_headers.update.push(scrape_header(scrape));
+        route.request_headers.update.push(HeaderUpdate {
+            name: SCRAPER_HEADER.to_owned(),
+            value: "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%".to_owned(),
+            append: false,
+        });
         let service = METRICS_SERVICE;
         let mut listener = self.add_inbound(&BoundInbound {
             index,

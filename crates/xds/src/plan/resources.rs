@@ -82,6 +82,8 @@ pub(crate) struct Authorization {
     /// The trust domains of the mesh's MeshTrusts.
     pub(crate) trust_domains: BTreeSet<String>,
     pub(crate) enforcement: Enforcement,
+    /// Whether only the RBAC filter has the rules, because the proxy has no room to check them at the handshake too.
+    pub(crate) exceeds_handshake_limit: bool,
 }
 
 impl Authorization {
@@ -97,6 +99,7 @@ impl Authorization {
             previous_access: Vec::new(),
             trust_domains: mesh.foreign_trust_domains(name, &proxy.zone),
             enforcement: proxy.enforcement,
+            exceeds_handshake_limit: false,
         }
     }
 
@@ -107,7 +110,7 @@ impl Authorization {
         stat_prefix: &Arc<str>,
     ) -> Vec<Shared<FilterPlan>> {
         let mut kinds = vec![FilterKind::Rbac(self.clone())];
-        if self.enforcement.checks_handshake() {
+        if self.enforcement.checks_handshake() && !self.exceeds_handshake_limit {
             kinds.push(FilterKind::HandshakeCheck(self.clone()));
         }
 

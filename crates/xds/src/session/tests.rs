@@ -684,6 +684,7 @@ fn new_servers_of_an_egress_wait_for_handshakes_with_earlier_permissions() {
             previous_access: Vec::new(),
             trust_domains: BTreeSet::new(),
             enforcement: Enforcement::Handshake,
+            exceeds_handshake_limit: false,
         };
         let handshake_checks = [("external|shop|".into(), permissions)].into();
         let refs = References { handshake_checks, ..References::default() };

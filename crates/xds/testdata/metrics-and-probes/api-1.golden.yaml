@@ -121,6 +121,7 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
+            maxStreamDuration: 30s
           forwardClientCertDetails: SANITIZE_SET
           http2ProtocolOptions:
             initialConnectionWindowSize: 65535
@@ -215,7 +216,8 @@ listeners:
           setCurrentClientCertDetails:
             uri: true
           statPrefix: localhost_9990
-          streamIdleTimeout: 0s
+          streamFlushTimeout: 30s
+          streamIdleTimeout: 30s
           upgradeConfigs:
           - upgradeType: websocket
           - upgradeType: tcp
@@ -536,6 +538,10 @@ routes:
             key: x-higuma-metrics
             value: >-
               7b2266696c7465725265676578223a22222c22757365644f6e6c79223a66616c73652c226170706c69636174696f6e73223a5b7b226e616d65223a22617070222c2261646472657373223a2231302e302e302e31222c22706f7274223a383038302c2270617468223a222f6d657472696373227d5d7d
+        - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+          header:
+            key: x-higuma-scraper
+            value: "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%"
         route:
           cluster: application|127.0.0.1:9990|http
           prefixRewrite: /metrics
@@ -553,6 +559,10 @@ routes:
             key: x-higuma-metrics
             value: >-
               7b2266696c7465725265676578223a22222c22757365644f6e6c79223a66616c73652c226170706c69636174696f6e73223a5b7b226e616d65223a22617070222c2261646472657373223a2231302e302e302e31222c22706f7274223a383038302c2270617468223a222f6d657472696373227d5d7d
+        - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+          header:
+            key: x-higuma-scraper
+            value: "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%"
         route:
           cluster: application|127.0.0.1:9990|http
           prefixRewrite: /metrics

@@ -175,6 +175,8 @@ listeners:
                     [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
           commonHttpProtocolOptions:
             idleTimeout: 7200s
+            maxConnectionDuration: 30s
+            maxStreamDuration: 30s
           http2ProtocolOptions:
             initialConnectionWindowSize: 65535
             initialStreamWindowSize: 65535
@@ -262,7 +264,8 @@ listeners:
           requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: localhost_9990
-          streamIdleTimeout: 0s
+          streamFlushTimeout: 30s
+          streamIdleTimeout: 30s
           upgradeConfigs:
           - upgradeType: websocket
           - upgradeType: tcp
@@ -391,6 +394,10 @@ routes:
             key: x-higuma-metrics
             value: >-
               7b2266696c7465725265676578223a22687474705c5c2e222c22757365644f6e6c79223a747275652c226170706c69636174696f6e73223a5b7b226e616d65223a22617070222c2261646472657373223a2231302e302e302e32222c22706f7274223a383038302c2270617468223a222f6d657472696373227d5d7d
+        - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+          header:
+            key: x-higuma-scraper
+            value: "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%"
         route:
           cluster: application|127.0.0.1:9990|http
           prefixRewrite: /metrics
@@ -408,6 +415,10 @@ routes:
             key: x-higuma-metrics
             value: >-
               7b2266696c7465725265676578223a22687474705c5c2e222c22757365644f6e6c79223a747275652c226170706c69636174696f6e73223a5b7b226e616d65223a22617070222c2261646472657373223a2231302e302e302e32222c22706f7274223a383038302c2270617468223a222f6d657472696373227d5d7d
+        - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+          header:
+            key: x-higuma-scraper
+            value: "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%"
         route:
           cluster: application|127.0.0.1:9990|http
           prefixRewrite: /metrics

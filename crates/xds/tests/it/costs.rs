@@ -822,6 +822,17 @@ fn checks_of_a_producer_have_small_buffers_and_their_own_connections() {
     assert!(cluster(&check).health_checks[0].reuse_connection.unwrap().value);
 }
 
+#[test]
+fn expected_response_of_a_check_does_not_enlarge_an_http2_buffer() {
+    let conf =
+        json!({"http": {"disabled": true}, "tcp": {"send": "a", "receive": ["a".repeat(4000)]}});
+    let check = producer_policy("MeshHealthCheck", "check", conf);
+    let config = configure([mtls_mesh(), check]).config;
+    let cluster = Cluster::decode(&*config.clusters[SERVICE].any().value).unwrap();
+    assert_eq!(cluster.health_checks.len(), 1);
+    assert_eq!(cluster.per_connection_buffer_limit_bytes.unwrap().value, 32 << 10);
+}
+
 /// A sidecar whose Envoy rejects the clusters that have both a health check and the name `patched` in statistics.
 struct StrictSidecar {
     proxy: Proxy,
@@ -1123,6 +1134,11 @@ fn egress_limits_the_permissions_that_it_compiles_for_handshakes() {
         let configured = egress_with_tagged_callers(services, "a");
         assert_eq!(skipped(&configured), [""; 0]);
         let (_, listener) = configured.config.listeners.first_key_value().unwrap();
+        let chains = Listener::decode(&*listener.any().value).unwrap().filter_chains;
+        let awaiting_handshakes =
+            chains.iter().filter(|chain| chain.transport_socket_connect_timeout.is_some());
+        assert_eq!(awaiting_handshakes.count(), services);
+
         String::from_utf8_lossy(&listener.any().value).matches("%CEL(").count()
     };
     assert_eq!(compiled(10), 10);

@@ -1,5 +1,6 @@
 //! Manifests in the formats that Kuma users already have, verified with real traffic.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
@@ -67,6 +68,10 @@ async fn metrics_port_aggregates_and_reports_conflicts() -> Result<()> {
     }
     assert_eq!(endpoint.get("/stats").await?.status, 404);
     assert_eq!(endpoint.get(&"/long".repeat(4000)).await?.status, 431);
+
+    let burst = futures::future::try_join_all((0..64).map(|_| endpoint.get("/metrics"))).await?;
+    let statuses = BTreeSet::from_iter(burst.iter().map(|response| response.status));
+    assert_eq!(statuses, [200, 429].into());
 
     // A second proxy on the same address cannot have the port, but still carries traffic.
     let (path, address) = ("proxies/second.yaml", lab.address("web")?);
