@@ -269,7 +269,7 @@ pub(crate) fn apply(
         let resources = config.resources_mut(key.0);
         let replaced = resources.get(&name).map_or("", |replaced| replaced.version());
         let original = originals.entry(key.clone()).or_insert_with(|| replaced.to_owned()).clone();
-        if proxy.patches.skips(&key, &original, id) {
+        if proxy.patches.skips(&cache.ids, &key, &original, id) {
             patched.push(Patched {
                 key,
                 original,
@@ -311,8 +311,9 @@ pub(crate) fn apply(
             }
 
             let original = originals.remove(&key).unwrap_or_else(|| resource.version().to_owned());
-            let is_skipped =
-                |index: &mut usize| proxy.patches.skips(&key, &original, &cache.ids[*index]);
+            let is_skipped = |index: &mut usize| {
+                proxy.patches.skips(&cache.ids, &key, &original, &cache.ids[*index])
+            };
             let skipped =
                 selected.extract_if(.., is_skipped).map(|index| cache.ids[index].clone()).collect();
 

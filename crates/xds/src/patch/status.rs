@@ -1,21 +1,28 @@
 //! Finds the patches that an Envoy rejects.
 //!
-//! Envoy names only the resource. If several new patches have changed it, all are skipped, and then
-//! tried one at a time. If Envoy rejects the resource without them too, they were not the cause.
+//! Envoy names only the resource. If several new patches have changed it, it is sent without each of them, then without
+//! each pair, and so on. Envoy keeps its previous version meanwhile, so no call misses a patch that works.
+//!
+//! If none of these guesses is right, all suspects are skipped. If Envoy rejects that too, they were not the cause.
+//! In the end the skipped patches are tried one at a time, which gives each its own error.
 //!
 //! A rejection applies to only one resource. Its owner may have made it conflict with a patch, and must not
 //! be able to remove that patch from the resources of others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{PatchId, ResourceKey};
 use crate::{PlanState, Session};
 
 const MAX_ERROR_CHARS: usize = 500;
+/// Limits the guesses with several patches for one resource. Each takes a plan.
+const MAX_COMBINATIONS: usize = 64;
 
 /// What one Envoy has made of its patches.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PatchStatus {
+    /// All patches of the proxy at the last update. The guesses are valid only for these.
+    patches: Vec<PatchId>,
     /// Those that Envoy has accepted for any resource.
     accepted: BTreeSet<PatchId>,
     /// Envoy's latest error for each rejected patch.
@@ -28,6 +35,7 @@ pub struct PatchStatus {
 struct Search {
     /// The version of the resource without patches.
     original: String,
+    guesses: Option<Guesses>,
     /// Skipped until their turn, the next one last.
     waiting: Vec<PatchId>,
     /// The patch whose turn it is.
@@ -37,6 +45,43 @@ struct Search {
     error: String,
     /// Whether that error also occurs without patches.
     is_unrelated: bool,
+}
+
+/// The sets of suspects without which Envoy may accept a resource.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Guesses {
+    /// The last patch first, because the earlier one wins a conflict.
+    suspects: Vec<PatchId>,
+    /// Ascending positions in `suspects`. The current guess is first, and no later one is smaller.
+    queue: VecDeque<Vec<usize>>,
+    combinations: usize,
+}
+
+impl Guesses {
+    fn new(suspects: Vec<PatchId>) -> Self {
+        let queue = (0..suspects.len()).map(|position| vec![position]).collect();
+        Self { suspects, queue, combinations: 0 }
+    }
+
+    fn current(&self) -> impl Iterator<Item = &PatchId> {
+        self.queue.front().into_iter().flatten().map(|position| &self.suspects[*position])
+    }
+
+    /// Drops the current guess, and queues those that have one more suspect, but not all.
+    fn advance(&mut self) {
+        let Some(wrong) = self.queue.pop_front() else { return };
+        if wrong.len() + 1 == self.suspects.len() {
+            return;
+        }
+
+        let next = wrong.last().map_or(0, |last| last + 1);
+        for position in (next..self.suspects.len()).take(MAX_COMBINATIONS - self.combinations) {
+            let mut larger = wrong.clone();
+            larger.push(position);
+            self.queue.push_back(larger);
+            self.combinations += 1;
+        }
+    }
 }
 
 /// The patches that select one resource of a plan.
@@ -49,7 +94,29 @@ struct Planned<'a> {
 
 impl Search {
     fn skips(&self, id: &PatchId) -> bool {
-        self.rejected.contains(id) || self.waiting.contains(id)
+        self.is_guessed(id) || self.rejected.contains(id) || self.waiting.contains(id)
+    }
+
+    fn is_guessed(&self, id: &PatchId) -> bool {
+        self.guesses.iter().flat_map(Guesses::current).any(|guess| guess == id)
+    }
+
+    fn is_finished(&self) -> bool {
+        self.guesses.is_none() && self.waiting.is_empty() && self.trial.is_none()
+    }
+
+    /// Takes in that Envoy has the `planned` resource. Returns whether that changes which patches are skipped.
+    fn on_acceptance(&mut self, planned: &Planned<'_>) -> bool {
+        if self.original != planned.original {
+            self.guesses = None;
+            self.waiting.clear();
+        }
+        if let Some(guesses) = self.guesses.take() {
+            self.waiting.extend(guesses.current().cloned());
+        }
+
+        self.trial = self.waiting.pop();
+        self.trial.is_some()
     }
 
     /// Takes in a rejection of the `planned` resource. Returns whether that changes which patches are skipped.
@@ -70,6 +137,15 @@ impl Search {
         if is_plan_outdated || self.is_unrelated && is_same_error {
             return false;
         }
+        if let Some(mut guesses) = self.guesses.take() {
+            guesses.advance();
+            if guesses.queue.is_empty() {
+                self.waiting.extend(guesses.suspects);
+            } else {
+                self.guesses = Some(guesses);
+            }
+            return true;
+        }
         if planned.applied.is_empty() {
             if is_same_error {
                 self.is_unrelated = true;
@@ -89,7 +165,7 @@ impl Search {
         if let [only] = suspects[..] {
             self.rejected.insert(only.clone());
         } else {
-            self.waiting.extend(suspects.into_iter().rev().cloned());
+            self.guesses = Some(Guesses::new(suspects.into_iter().rev().cloned().collect()));
         }
         error.clone_into(&mut self.error);
         self.is_unrelated = false;
@@ -98,9 +174,18 @@ impl Search {
 }
 
 impl PatchStatus {
-    /// Returns whether a patch must be skipped for a resource, whose version without patches is `original`.
-    pub(super) fn skips(&self, resource: &ResourceKey, original: &str, id: &PatchId) -> bool {
+    /// Returns whether one of the proxy's `patches` must be skipped for a resource, whose version without any is `original`.
+    pub(super) fn skips(
+        &self,
+        patches: &[PatchId],
+        resource: &ResourceKey,
+        original: &str,
+        id: &PatchId,
+    ) -> bool {
         let Some(search) = self.searches.get(resource) else { return false };
+        if search.is_guessed(id) && self.patches != patches {
+            return false;
+        }
         if search.original == original {
             return search.skips(id);
         }
@@ -116,16 +201,22 @@ impl PatchStatus {
     /// Returns whether Envoy has accepted or rejected every patch.
     pub fn is_settled(&self, state: &PlanState) -> bool {
         let mut applied = state.patched.iter().flat_map(|it| &it.outcome.applied);
-        self.searches.values().all(|search| search.waiting.is_empty() && search.trial.is_none())
+        self.searches.values().all(Search::is_finished)
             && applied.all(|id| self.accepted.contains(id))
     }
 
     /// Takes in Envoy's responses to the configuration with this `state`. Returns whether the proxy must
     /// be configured again.
     pub fn update(&mut self, state: &PlanState, session: &Session) -> bool {
-        if state.patched.is_empty() {
+        let Some(whole) = state.whole.as_ref().filter(|_| !state.patched.is_empty()) else {
             *self = Self::default();
             return false;
+        };
+        if self.patches != whole.patches.ids {
+            self.patches.clone_from(&whole.patches.ids);
+            for search in self.searches.values_mut() {
+                search.guesses = None;
+            }
         }
 
         // The session first finds all rejected resources of a type, so that one plan corrects them.
@@ -136,7 +227,9 @@ impl PatchStatus {
             self.accepted =
                 state.patched.iter().flat_map(|it| &it.outcome.applied).cloned().collect();
         }
-        if nacks.is_empty() && (!is_accepted || self.searches.is_empty()) {
+        let is_searching = !self.searches.values().all(Search::is_finished);
+        let may_prune = is_accepted && !self.searches.is_empty();
+        if nacks.is_empty() && !is_searching && !may_prune {
             return false;
         }
 
@@ -144,10 +237,16 @@ impl PatchStatus {
         self.forget_others(&resources);
         if is_accepted {
             self.searches.retain(|key, _| !resources[key].skipped.is_empty());
-            return self.start_trials();
         }
 
+        // No search waits for the whole configuration, which another owner can delay.
         let mut has_changed = false;
+        for (key, search) in &mut self.searches {
+            let (kind, name) = key;
+            if is_accepted || session.has_accepted(*kind, name) {
+                has_changed |= search.on_acceptance(&resources[key]);
+            }
+        }
         for nack in nacks {
             let key = (nack.kind, nack.name);
             let Some(planned) = resources.get(&key) else { continue };
@@ -159,14 +258,6 @@ impl PatchStatus {
             }
         }
         has_changed
-    }
-
-    /// Gives the next waiting patch of each resource its turn. Returns whether there is any.
-    fn start_trials(&mut self) -> bool {
-        for search in self.searches.values_mut() {
-            search.trial = search.waiting.pop();
-        }
-        self.searches.values().any(|search| search.trial.is_some())
     }
 
     /// Drops the resources and patches that are no longer in the plan.

@@ -255,6 +255,12 @@ impl Session {
         self.subscription(kind).awaits_ack()
     }
 
+    /// Returns whether the client has the desired version of a resource, and no response of its type is in flight.
+    pub(crate) fn has_accepted(&self, kind: ResourceType, name: &Arc<str>) -> bool {
+        let subscription = self.subscription(kind);
+        subscription.can_send() && subscription.is_in_sync(name)
+    }
+
     /// Returns whether the client has acknowledged this version of a cluster, and no other is on its way.
     pub(crate) fn has_only_cluster(&self, name: &Arc<str>, cluster: &Encoded) -> bool {
         let clusters = self.subscription(ResourceType::Cluster);

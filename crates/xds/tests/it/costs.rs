@@ -833,10 +833,13 @@ fn expected_response_of_a_check_does_not_enlarge_an_http2_buffer() {
     assert_eq!(cluster.per_connection_buffer_limit_bytes.unwrap().value, 32 << 10);
 }
 
-/// A sidecar whose Envoy rejects the clusters that have both a health check and the name `patched` in statistics.
+/// A sidecar whose Envoy rejects the clusters that have both a health check and the name `patched` in statistics,
+/// and all with metadata.
 struct StrictSidecar {
     proxy: Proxy,
     session: Session,
+    /// Each version that Envoy has accepted.
+    clusters: Vec<Cluster>,
 }
 
 impl StrictSidecar {
@@ -855,23 +858,33 @@ impl StrictSidecar {
             };
             session.on_request(&subscription).unwrap();
         }
-        Self { proxy: web(), session }
+        Self { proxy: web(), session, clusters: Vec::new() }
     }
 
     /// Returns the configuration that Envoy accepts in the end.
     fn load(&mut self, world: &World) -> ProxyConfig {
-        let is_invalid = |cluster: Cluster| {
-            cluster.alt_stat_name == "patched" && !cluster.health_checks.is_empty()
+        let is_invalid = |cluster: &Cluster| {
+            let has_conflict =
+                cluster.alt_stat_name == "patched" && !cluster.health_checks.is_empty();
+            has_conflict || cluster.metadata.is_some()
         };
 
-        for _ in 0..10 {
+        for _ in 0..200 {
             let configured = higuma_xds::configure(world, &self.proxy, cases::identity());
             let mut responses = self.session.on_config(configured.config.clone(), world.versions());
             while let Some(response) = responses.pop() {
-                let mut bodies =
+                let mut is_rejected = false;
+                let bodies =
                     response.resources.into_iter().filter_map(|resource| resource.resource);
-                let is_rejected = response.type_url == ResourceType::Cluster.url()
-                    && bodies.any(|body| Cluster::decode(&*body.value).is_ok_and(is_invalid));
+                for body in bodies.filter(|body| body.type_url == ResourceType::Cluster.url()) {
+                    let cluster = Cluster::decode(&*body.value).unwrap();
+                    if is_invalid(&cluster) {
+                        is_rejected = true;
+                    } else {
+                        self.clusters.push(cluster);
+                    }
+                }
+
                 let error = Status { message: "invalid cluster".to_owned(), ..Status::default() };
                 let answer = DeltaDiscoveryRequest {
                     type_url: response.type_url,
@@ -891,13 +904,54 @@ impl StrictSidecar {
     }
 }
 
+fn cluster_patch(name: &str, value: &str) -> Value {
+    let change = json!({"cluster": {"operation": "Patch", "value": value}});
+    policy("MeshProxyPatch", name, json!({"default": {"appendModifications": [change]}}))
+}
+
+/// Connects a sidecar with `count` invalid patches, and one with this `name` that sets a timeout of 9 seconds.
+fn load_among_invalid_patches(name: &str, count: usize) -> (StrictSidecar, ProxyConfig) {
+    let mut patches = vec![cluster_patch(name, "connectTimeout: 9s")];
+    for number in 0..count {
+        let value = json!({"metadata": {"filterMetadata": {format!("key{number}"): {"a": 1}}}});
+        patches.push(cluster_patch(&format!("invalid-{number}"), &value.to_string()));
+    }
+
+    let mut sidecar = StrictSidecar::connect();
+    let configured = sidecar.load(&world(patches));
+    (sidecar, configured)
+}
+
+#[test]
+fn search_for_invalid_patches_never_removes_a_valid_one() {
+    for name in ["first", "last"] {
+        for count in 1..=5 {
+            let (sidecar, configured) = load_among_invalid_patches(name, count);
+            assert_eq!(skipped(&configured).len(), count);
+            assert!(!sidecar.clusters.is_empty());
+            assert!(
+                sidecar
+                    .clusters
+                    .iter()
+                    .all(|cluster| cluster.connect_timeout.unwrap().seconds == 9)
+            );
+        }
+    }
+}
+
+#[test]
+fn search_ends_with_too_many_invalid_patches_to_guess() {
+    let (sidecar, configured) = load_among_invalid_patches("valid", 12);
+    assert_eq!(skipped(&configured).len(), 12);
+    assert_eq!(sidecar.clusters.last().unwrap().connect_timeout.unwrap().seconds, 9);
+}
+
 #[test]
 fn producer_can_make_a_patch_fail_only_for_its_own_cluster() {
-    let patch = |name: &str, value: &str| {
-        let change = json!({"cluster": {"operation": "Patch", "value": value}});
-        policy("MeshProxyPatch", name, json!({"default": {"appendModifications": [change]}}))
-    };
-    let patches = [patch("rename", "altStatName: patched"), patch("other", "connectTimeout: 9s")];
+    let patches = [
+        cluster_patch("rename", "altStatName: patched"),
+        cluster_patch("other", "connectTimeout: 9s"),
+    ];
     let check = producer_policy("MeshHealthCheck", "check", json!({"http": {}}));
     let with_check = world(patches.iter().cloned().chain([check]));
     let without_check = world(patches);
