@@ -34,8 +34,8 @@ const MAX_LAGGARDS: usize = 16;
 /// Minimum time between reports. Without it, every acknowledgment would trigger one.
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The store has no watch for membership changes.
-const MEMBERS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The store has no watch for membership changes, and that of Kubernetes also reports every change of a pod.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Progress source for the zone's own REST API.
 pub(crate) struct LocalProgress {
@@ -85,6 +85,11 @@ impl rest::Progress for LocalProgress {
             behind: report.behind,
             laggards: laggards.collect(),
             skipped: report.skipped.into_iter().map(skipped::to_api).collect(),
+            unlisted_skips: report
+                .unlisted_skips
+                .into_iter()
+                .map(skipped::unlisted_to_api)
+                .collect(),
             age_ms: 0,
             updates: (0, 0),
             up_to_date: report.version == report.received,
@@ -115,7 +120,7 @@ impl rest::Progress for LocalProgress {
     }
 
     fn credential_notices(&self, zone: &str) -> Vec<Notice> {
-        let convert = |CredentialNotice { mesh, proxy, message, rejected }| Notice {
+        let convert = |CredentialNotice { mesh, proxy, message, rejected, .. }| Notice {
             zone: zone.to_owned(),
             mesh,
             proxy,
@@ -179,6 +184,7 @@ fn merge_reports(own: ZoneReport, others: impl Iterator<Item = ZoneReport>) -> Z
         merged.behind += other.behind;
         merged.laggards.extend(other.laggards);
         merged.skipped.extend(other.skipped);
+        merged.unlisted_skips.extend(other.unlisted_skips);
         mesh_versions.merge(&MeshVersions(other.mesh_versions));
     }
     merged.mesh_versions = mesh_versions.0;
@@ -221,15 +227,21 @@ pub(crate) fn report(role: &Role, snapshot: &Snapshot, proxies: &Proxies) -> Zon
     };
     // Most proxies skip the same resources.
     let mut seen = BTreeSet::new();
-    let skipped = proxies.faulty().flat_map(|(_, proxy)| proxy.skipped.iter());
+    let skipped = proxies.faulty().flat_map(|(_, proxy)| &proxy.skipped.listed);
     let skipped = skipped.filter(|it| seen.insert([&it.r#type, &it.mesh, &it.name, &it.zone]));
+    let mut hashes = BTreeSet::new();
+    let lists = proxies.faulty().map(|(_, proxy)| &proxy.skipped);
+    let unlisted =
+        lists.filter(|list| hashes.insert(list.unlisted_hash)).flat_map(|list| &list.unlisted);
+    let skipped = skipped::select(role, skipped.cloned(), unlisted);
 
     let mesh_versions =
         proxies.mesh_versions(|versions| policy_version(role, versions).min(received));
 
     ZoneReport {
         mesh_versions: mesh_versions.0,
-        skipped: skipped::select(skipped.cloned()),
+        skipped: skipped.listed,
+        unlisted_skips: skipped.unlisted,
         zone: role.zone().map_or_else(String::new, |zone| zone.to_string()),
         cluster_id: upstream.map_or_else(String::new, |upstream| upstream.cluster.to_string()),
         received,
@@ -287,6 +299,7 @@ pub(crate) async fn publish_reports(
     let stop = &zone.stop;
     let mut notices = zone.expiries.notices();
     let mut rejected = zone.rejected.subscribe();
+    let is_polled = zone.replicas.is_some() || zone.kubernetes.is_some();
     loop {
         acknowledged.mark_unchanged();
         snapshots.mark_unchanged();
@@ -310,7 +323,7 @@ pub(crate) async fn publish_reports(
             _ = notices.changed() => {}
             _ = rejected.changed() => {}
             () = peers_changed(&mut peers) => {}
-            () = tokio::time::sleep(MEMBERS_POLL_INTERVAL), if zone.replicas.is_some() => {}
+            () = tokio::time::sleep(POLL_INTERVAL), if is_polled => {}
             changed = snapshots.changed() => if changed.is_err() {
                 stop.cancelled().await;
                 return Ok(());

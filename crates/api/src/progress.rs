@@ -63,6 +63,9 @@ schemas! {
         /// The resources that are not in effect as written. The reporter limits the length.
         #[serde(default)]
         pub skipped: Vec<SkippedResource>,
+        /// Those that do not fit in `skipped`, except for the resources of other zones.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        pub unlisted_skips: Vec<UnlistedSkips>,
         /// Age of this report.
         pub age_ms: u64,
         /// Whether no later write affects the zone's proxies.
@@ -116,6 +119,17 @@ schemas! {
         /// The Kubernetes namespace that owns it, if any.
         pub namespace: String,
         pub reason: String,
+    }
+
+    /// Skipped resources of one owner, without their names and reasons.
+    #[derive(Default, Eq)]
+    pub struct UnlistedSkips {
+        /// Empty for types that belong to no mesh.
+        pub mesh: String,
+        /// The zone that owns them. Empty for the global control plane, and in a standalone zone.
+        pub zone: String,
+        /// For each, the first 8 bytes of the SHA-256 hash of `TYPE/MESH/NAME`, as a big-endian number.
+        pub fingerprints: Vec<u64>,
     }
 
     /// The credentials that expire soon, have expired, or were rejected.

@@ -3,14 +3,15 @@
 //! The zone leaves out the files, code and literal addresses that the host refuses. What a name resolves
 //! to is known only here, so the agent checks that.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::Context as _;
 use higuma_dns::FilteringResolver;
 use higuma_model::capability::{is_local_address, is_local_host};
 use higuma_model::{Capabilities, Capability, printable};
 use higuma_serve::{LogRateLimiter, Tasks};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, lookup_host};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) const DEFAULT_CAPABILITIES: Capabilities =
@@ -28,12 +29,32 @@ pub(crate) fn parse_capabilities(text: &str) -> Result<Capabilities, String> {
         .ok_or_else(|| format!("expected none, or some of {HOST_CAPABILITIES}"))
 }
 
-/// Returns whether the agent may connect to `ip` for a policy that names `host`.
-pub(crate) fn may_connect(capabilities: Capabilities, host: &str, ip: IpAddr) -> bool {
+/// Returns the addresses of a policy's `HOST:PORT` that the agent may connect to. There is at least one.
+///
+/// # Errors
+/// Fails if the name has no addresses, or only local ones that the host refuses.
+pub(crate) async fn resolve(
+    capabilities: Capabilities,
+    address: &str,
+) -> io::Result<Vec<SocketAddr>> {
+    let mut addresses = Vec::from_iter(lookup_host(address).await?);
+    if addresses.is_empty() {
+        return Err(io::Error::other("the name has no addresses"));
+    }
+
     // The author of a policy that names a local address openly was authorized to.
-    capabilities.contains(Capability::LocalAddresses)
-        || is_local_host(host)
-        || !is_local_address(ip)
+    let host = address.rsplit_once(':').map_or("", |(host, _)| host);
+    if !capabilities.contains(Capability::LocalAddresses)
+        && !is_local_host(host.trim_matches(['[', ']']))
+    {
+        addresses.retain(|address| !is_local_address(address.ip()));
+    }
+    if addresses.is_empty() {
+        return Err(io::Error::other(
+            "it has a local address; add local-addresses to --capabilities",
+        ));
+    }
+    Ok(addresses)
 }
 
 /// Starts the name server for Envoy, unless the host allows local addresses. It runs until `done`.

@@ -216,7 +216,7 @@ impl Relay<'_> {
         let mut upstream = Upstream { connection, requests, responses: None };
         let Upstream { connection, requests, responses } = &mut upstream;
         let (connection, requests) = (&*connection, &*requests);
-        let (queries, answers) = queries::serve(self.admin, requests);
+        let (queries, answers) = queries::serve(self.admin, self.request.capabilities, requests);
         let to_envoy = async {
             let responses =
                 responses.insert(open(connection, body, self.request.capabilities).await?);

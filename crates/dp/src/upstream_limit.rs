@@ -1,4 +1,4 @@
-//! Shares the open files of an egress's Envoy among the meshes.
+//! Shares the open files of an ingress or an egress among the meshes.
 //!
 //! Envoy crashes when it cannot open a socket. It limits upstream connections only by cluster, and a mesh decides
 //! how many clusters it has and how long its servers keep connections open. So the agent counts them, and stops
@@ -28,6 +28,13 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Leaves room for connections at that rate while Envoy's admin interface is blocked for five seconds.
 const MIN_SAFE_FILES: u64 = 256 << 10;
+
+/// A proxy that serves several meshes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SharedProxy {
+    Ingress,
+    Egress,
+}
 
 /// Envoy's limit of open files.
 #[derive(Clone, Copy)]
@@ -60,18 +67,26 @@ impl FileLimit {
     }
 
     /// Returns how many more upstream connections fit.
-    fn free(self, open_files: u64, upstream_connections: u64) -> u64 {
+    fn free(self, proxy: SharedProxy, open_files: u64, upstream_connections: u64) -> u64 {
         let unused = self.0.saturating_sub(open_files + self.reserve());
         let unreserved = self
             .0
             .saturating_sub(upstream_connections + self.downstream_connections() + self.reserve());
         // A mesh can overshoot while Envoy is too busy to respond. The others then borrow from downstream connections.
-        unreserved.clamp(unused / 4, unused)
+        let free = unreserved.clamp(unused / 4, unused);
+
+        match proxy {
+            SharedProxy::Egress => free,
+            // Each one holds a downstream connection, and those run out first. One mesh can have two thirds of them.
+            SharedProxy::Ingress => {
+                free.min(2 * self.downstream_connections().saturating_sub(upstream_connections))
+            }
+        }
     }
 
     /// Returns whether a cluster that had all `open_files` would be at its limit.
-    fn is_near(self, open_files: u64) -> bool {
-        2 * open_files >= self.free(open_files, open_files)
+    fn is_near(self, proxy: SharedProxy, open_files: u64) -> bool {
+        2 * open_files >= self.free(proxy, open_files, open_files)
     }
 }
 
@@ -90,9 +105,9 @@ struct MeshCluster {
     is_removed: bool,
 }
 
-/// The clusters that the zone has given to an egress's Envoy, by name.
-#[derive(Default)]
+/// The clusters that the zone has given to a shared Envoy, by name.
 pub(crate) struct UpstreamLimiter {
+    proxy: SharedProxy,
     clusters: Mutex<BTreeMap<String, MeshCluster>>,
     changed: Notify,
     /// Set once Envoy runs, and locked while the limits are updated.
@@ -101,6 +116,16 @@ pub(crate) struct UpstreamLimiter {
 }
 
 impl UpstreamLimiter {
+    pub(crate) fn new(proxy: SharedProxy) -> Self {
+        Self {
+            proxy,
+            clusters: Mutex::default(),
+            changed: Notify::new(),
+            admin: tokio::sync::Mutex::default(),
+            has_listeners: AtomicBool::new(false),
+        }
+    }
+
     /// Records the clusters in a response that name their mesh.
     pub(crate) fn record(&self, response: &Response) -> Result<(), DecodeError> {
         self.has_listeners.fetch_or(response.type_url == LISTENER, Relaxed);
@@ -169,7 +194,7 @@ impl UpstreamLimiter {
     /// Enforces the limits in the Envoy with process ID `pid`.
     pub(crate) async fn run(&self, pid: u32, admin: Admin) -> Infallible {
         let Some(limit) = FileLimit::inherited() else { return std::future::pending().await };
-        if limit.0 < MIN_SAFE_FILES {
+        if self.proxy == SharedProxy::Egress && limit.0 < MIN_SAFE_FILES {
             tracing::warn!(
                 limit = limit.0,
                 "a burst of calls can exhaust the open files: raise LimitNOFILE or `ulimit -Hn` to {MIN_SAFE_FILES} or more"
@@ -185,13 +210,16 @@ impl UpstreamLimiter {
             let has_changed = timeout_at(next_poll, self.changed.notified()).await.is_ok();
             let _updating = self.admin.lock().await;
             if Instant::now() >= next_poll {
-                match measure(pid, &admin, limit).await {
+                match measure(self.proxy, pid, &admin, limit).await {
                     Ok(measured) => usage = measured,
                     Err(error) => tracing::debug!(%error, "failed to count upstream connections"),
                 }
                 next_poll = Instant::now() + limit.poll_interval();
             }
-            if !has_changed && !limit.is_near(usage.open_files) && breakers.are_all_closed() {
+            if !has_changed
+                && !limit.is_near(self.proxy, usage.open_files)
+                && breakers.are_all_closed()
+            {
                 continue;
             }
 
@@ -220,7 +248,7 @@ impl UpstreamLimiter {
             *by_mesh.entry(mesh).or_default() += connections(stat_name);
         }
 
-        let free = limit.free(usage.open_files, usage.connections.values().sum());
+        let free = limit.free(self.proxy, usage.open_files, usage.connections.values().sum());
         let mut full = BTreeSet::new();
         for (name, cluster) in &*clusters {
             let of_mesh = by_mesh.get(&cluster.mesh).unwrap_or(&0);
@@ -232,13 +260,18 @@ impl UpstreamLimiter {
     }
 }
 
-async fn measure(pid: u32, admin: &Admin, limit: FileLimit) -> Result<Usage, AdminError> {
+async fn measure(
+    proxy: SharedProxy,
+    pid: u32,
+    admin: &Admin,
+    limit: FileLimit,
+) -> Result<Usage, AdminError> {
     // Counting the files takes none of Envoy's time. They are unreadable if its binary has file capabilities.
     let listed = run_blocking(|| {
         std::fs::read_dir(format!("/proc/{pid}/fd")).map(|files| files.count() as u64)
     });
     if let Ok(open_files) = listed
-        && !limit.is_near(open_files)
+        && !limit.is_near(proxy, open_files)
     {
         return Ok(Usage { open_files, connections: BTreeMap::new() });
     }
@@ -267,7 +300,7 @@ impl CircuitBreakers {
         {
             tracing::warn!(
                 cluster,
-                "calls that need a new upstream connection are rejected: raise the limit of open files, or add egresses"
+                "calls that need a new upstream connection are rejected: raise the limit of open files, or add more of these proxies"
             );
         }
         self.unconfirmed.extend(self.open.symmetric_difference(&clusters).cloned());
@@ -321,7 +354,7 @@ mod tests {
 
     /// Returns which of the clusters, named `MESH/SERVICE`, are full with these numbers of connections.
     fn full(clusters: &[(&str, u64)]) -> Vec<String> {
-        let limiter = UpstreamLimiter::default();
+        let limiter = UpstreamLimiter::new(SharedProxy::Egress);
         let mut usage = Usage::default();
         for &(name, connections) in clusters {
             let mesh = name.split('/').next().unwrap().to_owned();
@@ -333,7 +366,7 @@ mod tests {
         }
 
         let full = limiter.full_clusters(LIMIT, &usage);
-        assert!(full.is_empty() || LIMIT.is_near(usage.open_files));
+        assert!(full.is_empty() || LIMIT.is_near(limiter.proxy, usage.open_files));
         Vec::from_iter(full)
     }
 
@@ -348,7 +381,7 @@ mod tests {
 
     #[test]
     fn splits_large_cluster_updates_once_envoy_has_listeners() {
-        let limiter = UpstreamLimiter::default();
+        let limiter = UpstreamLimiter::new(SharedProxy::Egress);
         let response = |type_url: &str, count| Response {
             type_url: type_url.to_owned(),
             resources: vec![Bytes::from(vec![0; 1_500]); count],

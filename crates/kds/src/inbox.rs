@@ -10,13 +10,15 @@ use tokio::sync::Notify;
 use crate::batch::{Batch, Verdict};
 use crate::hello::Hello;
 pub use crate::proto::higuma::kds::v1::{
-    CredentialNotice, KnownZone, KnownZones, Laggard, Replica, Skipped, Verified, Verify,
-    ZoneReport,
+    CredentialNotice, KnownZone, KnownZones, Laggard, Replica, Skipped, UnlistedSkips, Verified,
+    Verify, ZoneReport,
 };
 use crate::{ComparisonResult, StreamState, ZoneQueries};
 
 /// Maximum number of skipped resources in a report.
 pub const MAX_SKIPPED: usize = 64;
+/// Maximum number of [`UnlistedSkips`] in a report.
+pub const MAX_UNLISTED_OWNERS: usize = 1024;
 
 /// An error from writing a batch. It closes the stream, which reconnects with backoff and resumes
 /// from the persisted position.

@@ -242,6 +242,25 @@ async fn zone_ahead_by_marks_only_syncs_from_successor() {
     assert_eq!(west.state.borrow().upstream(), Some(crate::batch::position_of(&next.latest())));
 }
 
+/// Such a node may have missed the zone's revocation.
+#[tokio::test]
+async fn node_without_a_quorum_stores_nothing_from_a_zone() {
+    let (store, mut events) = Store::new(global().latest());
+    let cut_off = Arc::new(Store { has_quorum: false, ..Arc::into_inner(store).unwrap() });
+    let node = Node::serve(&cut_off, ANY_PORT).await;
+    let (west, _) = Store::new(zone().latest());
+    let mut tasks = JoinSet::new();
+    let _states = start_client(&mut tasks, &west, &[&node], no_reports());
+
+    loop {
+        let event = tokio::time::timeout(TIMEOUT, events.recv()).await.unwrap().unwrap();
+        if event.flow == Flow::ToGlobal && event.kind == StreamEvent::Closed {
+            break;
+        }
+    }
+    assert!(cut_off.batch_lengths.borrow().is_empty());
+}
+
 /// A partitioned follower lags behind the zone and cannot obtain a read index.
 #[tokio::test]
 async fn zone_fails_over_from_lagging_node() {

@@ -136,7 +136,43 @@ pub struct Cluster {
     pub(crate) keys: Option<(Arc<str>, Arc<str>)>,
 }
 
+/// A custom resource whose current generation has the condition `Accepted=False`.
+#[derive(Debug, PartialEq, Eq)]
+pub struct RejectedObject {
+    pub kind: Kind,
+    /// Empty if the kind is cluster-scoped.
+    pub namespace: Arc<str>,
+    pub name: Arc<str>,
+    /// The start of the condition's message.
+    pub reason: String,
+}
+
 impl Cluster {
+    /// Returns the first few rejected objects of each kind in each namespace.
+    pub fn rejected_objects(&self) -> Vec<RejectedObject> {
+        const MAX_PER_NAMESPACE: usize = 8;
+        const MAX_REASON_CHARS: usize = 500;
+
+        let mut rejected = Vec::new();
+        for (kind, table) in &self.manifests {
+            let mut counts = BTreeMap::<&str, usize>::new();
+            for ((namespace, name), manifest) in &table.items {
+                let Some(reason) = manifest.reported_rejection() else { continue };
+                let count = counts.entry(namespace).or_default();
+                *count += 1;
+                if *count <= MAX_PER_NAMESPACE {
+                    rejected.push(RejectedObject {
+                        kind: *kind,
+                        namespace: namespace.clone(),
+                        name: name.clone(),
+                        reason: reason.chars().take(MAX_REASON_CHARS).collect(),
+                    });
+                }
+            }
+        }
+        rejected
+    }
+
     /// Returns the cluster's UID, once everything that describes its pods has been listed from it.
     pub(crate) fn uid(&self) -> Option<&Arc<str>> {
         let others = [&self.namespaces.cluster, &self.services.cluster, &self.slices.cluster];

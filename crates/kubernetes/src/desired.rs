@@ -7,7 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use higuma_model::spec::{ClusterService, Mesh, MeshServicesMode};
 use higuma_model::{
-    CLUSTER_KEYS_PREFIX, DEFAULT_MESH, Document, Key, Kind, Labels, Resource, Snapshot, labels,
+    CLUSTER_KEYS_PREFIX, DEFAULT_MESH, Document, Key, Kind, Labels, Resource, SYSTEM_NAMESPACES,
+    Snapshot, labels,
 };
 use serde_json::{Value, json};
 
@@ -74,11 +75,11 @@ impl Desired {
             && cluster.services.is_same(&before.services)
             && cluster.namespaces.is_same(&before.namespaces);
         if !is_same {
-            self.update_generated(&cluster);
+            self.update_generated(&cluster, placement);
         }
     }
 
-    fn update_generated(&mut self, cluster: &Cluster) {
+    fn update_generated(&mut self, cluster: &Cluster, placement: &Placement) {
         let mut documents = Vec::new();
         if let Some((uid, keys)) = &cluster.keys {
             let (name, data) = (format!("{CLUSTER_KEYS_PREFIX}{uid}"), STANDARD.encode(&**keys));
@@ -86,7 +87,11 @@ impl Desired {
             documents.push((("".into(), uid.clone()), secret));
         }
         for (key, service) in cluster.services.items.iter().filter(|_| cluster.uid().is_some()) {
-            let all = self.service_documents(cluster, key, service);
+            let mut all = self.service_documents(cluster, key, service);
+            // A MeshService from such a namespace would count as an administrator's.
+            if placement.is_tenant(&key.0) && SYSTEM_NAMESPACES.contains(&&*key.0) {
+                all.retain(|document| document.kind != Kind::MeshService);
+            }
             documents.extend(all.into_iter().map(|document| (key.clone(), document)));
         }
         let mut previous = std::mem::take(&mut self.entries);

@@ -1,6 +1,6 @@
 //! The reconciler that writes a cluster's resources to the store. Only the leader runs it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +27,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Writes for one namespace in one pass over the objects, so that it cannot hold up the others.
 const MAX_WRITES_PER_PASS: usize = 16;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+const UNLISTED_REASON: &str =
+    "a zone skips it, along with too many others to list all reasons: correct those first";
 
 /// The store of a control plane.
 pub trait Target: Send + Sync {
@@ -60,9 +63,22 @@ pub struct Applied {
     pub pending: String,
     /// The resources of this control plane that are not in effect as written, with the reasons.
     pub skipped: BTreeMap<Key, String>,
+    /// The [fingerprints](Key::fingerprint) of those whose reasons did not fit in a report.
+    pub unlisted_skips: BTreeSet<u64>,
 }
 
 impl Applied {
+    /// Returns why a resource is not in effect as written, if it is skipped.
+    pub(crate) fn skip_reason(&self, key: &Key) -> Option<&str> {
+        if let Some(reason) = self.skipped.get(key) {
+            return Some(reason);
+        }
+
+        let is_unlisted =
+            !self.unlisted_skips.is_empty() && self.unlisted_skips.contains(&key.fingerprint());
+        is_unlisted.then_some(UNLISTED_REASON)
+    }
+
     /// Returns the highest version that all proxies have which the resource `key` can affect.
     pub(crate) fn version_for(&self, key: Option<&Key>) -> u64 {
         let in_mesh = key.and_then(|key| self.by_mesh.get(key.owning_mesh()?));

@@ -166,6 +166,9 @@ async fn respond(
 impl Injector {
     /// Reads the namespace afresh. A cache could miss the mesh label of one that was just created.
     async fn namespace(&self, name: &str) -> anyhow::Result<Namespace> {
+        // Anyone can send a review, and the name becomes part of a path.
+        ensure!(higuma_model::is_dns_label(name), "the review names an invalid namespace");
+
         let namespace = Type::core("Namespace").api(&self.client, "").get(name).await;
         Ok(Namespace::parse(namespace.context("failed to get the namespace")?).unwrap_or_default())
     }

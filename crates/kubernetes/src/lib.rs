@@ -28,7 +28,7 @@ mod token;
 mod watch;
 
 pub use chart::{ChartError, render};
-pub use cluster::Cluster;
+pub use cluster::{Cluster, RejectedObject};
 pub use crd::crds;
 pub use dataplane::{POD_UID_LABEL, PodError, PodProxy};
 pub use import::{Applied, Importer, Target, WriteError};

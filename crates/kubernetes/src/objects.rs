@@ -122,9 +122,13 @@ impl Retained for Pod {
     }
 
     fn cost(&self) -> Option<Cost> {
+        // Kubernetes does not limit the name of an owner.
+        let port_bytes: usize =
+            self.ports.iter().map(|(name, _)| size_of::<(String, u16)>() + name.len()).sum();
+        let other_bytes = (self.workload.len() + port_bytes) as u64;
         Some(Cost {
             metric: Metric::Storage,
-            amount: label_bytes(&[&self.labels, &self.annotations]),
+            amount: label_bytes(&[&self.labels, &self.annotations]) + other_bytes,
         })
     }
 
@@ -316,6 +320,17 @@ pub(crate) struct Manifest {
     pub(crate) conditions: Value,
     /// The reason that `value` lacks its content.
     pub(crate) rejection: Option<String>,
+}
+
+impl Manifest {
+    /// Returns the message of the condition `Accepted`, if it is false for this generation.
+    pub(crate) fn reported_rejection(&self) -> Option<&str> {
+        let accepted =
+            items(&self.conditions).iter().find(|condition| condition["type"] == "Accepted")?;
+        let is_rejected =
+            accepted["status"] == "False" && accepted["observedGeneration"] == self.generation;
+        is_rejected.then(|| text(&accepted["message"]))
+    }
 }
 
 /// The annotation that confirms that a Mesh may turn off its mTLS.

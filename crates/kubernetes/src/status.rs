@@ -63,7 +63,7 @@ impl Outcome {
     /// Returns the conditions, given the result of [`Target::applied`].
     pub(crate) fn conditions(&self, applied: &Applied, now: &str) -> Value {
         let stored = (true, "Stored", "");
-        let skipped = self.key.as_ref().and_then(|key| applied.skipped.get(key));
+        let skipped = self.key.as_ref().and_then(|key| applied.skip_reason(key));
         let scope = match &applied.zone {
             Some(zone) => format!("in effect in zone {zone}; other zones are not checked"),
             None => String::new(),
@@ -74,7 +74,7 @@ impl Outcome {
                 [stored, (false, "Pending", &*applied.pending)]
             }
             Ok(_) => match skipped {
-                Some(reason) => [stored, (false, "Skipped", &**reason)],
+                Some(reason) => [stored, (false, "Skipped", reason)],
                 None => [stored, (true, "Applied", &*scope)],
             },
         };
@@ -109,7 +109,7 @@ impl ConfirmedVersions {
         for (source, outcome) in all {
             let confirmed = self.0.entry(source.clone()).or_insert_with(|| outcome.version());
             let is_skipped =
-                outcome.key.as_ref().is_some_and(|key| applied.skipped.contains_key(key));
+                outcome.key.as_ref().is_some_and(|key| applied.skip_reason(key).is_some());
             if *confirmed != outcome.version() || !outcome.has_converged() || is_skipped {
                 open.push((source, outcome));
             }

@@ -5,6 +5,8 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use sha2::{Digest as _, Sha256};
+
 use crate::Kind;
 
 /// The kind, mesh and name of a resource. The mesh is empty for global-scoped kinds.
@@ -42,6 +44,12 @@ impl Key {
     /// the kind for an egress. No mesh can have that name.
     pub fn proxy_scope(&self) -> &str {
         if self.kind == Kind::ZoneEgress { self.kind.name() } else { self.mesh() }
+    }
+
+    /// Returns the first 8 bytes of a SHA-256 hash, so that nobody can choose a name with the fingerprint of another.
+    pub fn fingerprint(&self) -> u64 {
+        let hash = Sha256::digest(format!("{}/{}/{}", self.kind.name(), self.mesh(), self.name()));
+        hash[..8].iter().fold(0, |digest, byte| digest << 8 | u64::from(*byte))
     }
 
     pub fn kind(&self) -> Kind {

@@ -33,6 +33,7 @@ mod revocation;
 mod schema;
 mod services;
 mod snapshot;
+mod sni;
 pub mod spec;
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -69,8 +70,8 @@ pub use origin::{InvalidReason, MAX_REASON_BYTES, Origin};
 pub use policy_scope::zone_copy_key;
 pub use printable::{MAX_PRINTABLE_BYTES, is_unprintable, printable, printable_lines};
 pub use quota::{
-    Account, DEFAULT_QUOTA_BYTES, InvalidQuota, Ledger, Metric, QuotaExceeded, QuotaScope,
-    QuotaSetting, Quotas, Usage, change_cost, quota_remedy,
+    Account, BYTES_PER_CHANGE, DEFAULT_QUOTA_BYTES, InvalidQuota, Ledger, Metric, QuotaExceeded,
+    QuotaScope, QuotaSetting, Quotas, Usage, change_cost, quota_remedy,
 };
 pub use reserved::ReservedSecret;
 pub use resource::labels;
@@ -86,11 +87,12 @@ pub use snapshot::{
     MAX_REPLACED_STORES, MAX_RESULTS, MAX_TOMBSTONES, RESULT_TTL_MS, ReencryptedSecret, Snapshot,
     Tombstone, Upstream,
 };
+pub use sni::SniParts;
 pub use transaction::{
     Adoption, ApplyRejection, Check, Draft, Effect, Idempotency, MAX_BULK_OPERATIONS,
     MAX_ENTRY_BYTES, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Operation, Outcome, ReplacedStore,
     RequestId, SyncBatch, Transaction, WriteOptions,
 };
-pub use validate::{ValidatedSpec, check};
+pub use validate::{ValidatedSpec, check, is_dns_label};
 pub use violation::{MAX_VIOLATIONS, Violation};
 pub use warnings::{change_warnings, plan_warnings, unmatched_references};

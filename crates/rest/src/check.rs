@@ -53,7 +53,20 @@ pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
     let api = &call.api;
     let Measurement { version, mut checks } = api.slots.check.run(measure(api), has_failed).await?;
 
-    let findings = credentials(expiry::notices(api, &call.caller()));
+    let mut findings = credentials(expiry::notices(api, &call.caller()));
+    if let Some(error) = &api.roles.borrow().reload_error {
+        let reason = if call.caller().is_admin() {
+            error.to_string()
+        } else {
+            "failed to load roles".to_owned()
+        };
+        let message = format!("node {}: {reason}", api.store.node());
+        findings.push(finding(
+            Status::Fail,
+            message,
+            "correct the file; until then the previous roles apply",
+        ));
+    }
     checks.push(summarize("credentials", "no credential is rejected or about to expire", findings));
 
     let status = checks.iter().map(|check| check.status).max().unwrap_or(Status::Pass);

@@ -32,14 +32,18 @@ impl Api {
         Admission { quotas: &self.quotas, loopback: self.loopback, ..admission }
     }
 
-    /// Returns the key of a skipped resource, if this control plane owns it.
-    fn own_key(&self, resource: &SkippedResource) -> Option<Key> {
-        let owner = match &self.role {
+    /// Returns what a report names as the zone of this control plane's resources.
+    fn owner_in_reports(&self) -> &str {
+        match &self.role {
             Role::Zone(zone) => zone,
             Role::Global | Role::Standalone(_) => "",
-        };
+        }
+    }
+
+    /// Returns the key of a skipped resource, if this control plane owns it.
+    fn own_key(&self, resource: &SkippedResource) -> Option<Key> {
         let key = Key::new(resource.r#type.parse().ok()?, &resource.mesh, &resource.name);
-        (resource.zone == owner).then_some(key)
+        (resource.zone == self.owner_in_reports()).then_some(key)
     }
 
     async fn write_imported(&self, transaction: Transaction) -> Result<u64, WriteError> {
@@ -118,6 +122,7 @@ impl Target for Api {
 
             let mut versions = Vec::new();
             let mut skipped = BTreeMap::new();
+            let mut unlisted_skips = BTreeSet::new();
             let meshes = snapshot.of_kind(Kind::Mesh).map(|mesh| mesh.key.name().to_owned());
             let mut by_mesh = BTreeMap::from_iter(meshes.map(|mesh| (mesh, snapshot.version())));
             for zone in zones {
@@ -139,11 +144,23 @@ impl Target for Api {
                     let reason = format!("zone {zone} skips it: {}", resource.reason);
                     skipped.extend(self.own_key(resource).map(|key| (key, reason)));
                 }
+                for skips in &progress.unlisted_skips {
+                    if skips.zone == self.owner_in_reports() {
+                        unlisted_skips.extend(&skips.fingerprints);
+                    }
+                }
             }
 
             let lowest = versions.into_iter().min();
             let (version, pending) = lowest.unwrap_or_else(|| (snapshot.version(), String::new()));
-            Applied { zone: self.role.zone().cloned(), version, by_mesh, pending, skipped }
+            Applied {
+                zone: self.role.zone().cloned(),
+                version,
+                by_mesh,
+                pending,
+                skipped,
+                unlisted_skips,
+            }
         };
         applied.boxed()
     }

@@ -129,6 +129,7 @@ fn redact(zone: &mut ZoneProgress, caller: &Caller) {
         let kind = skipped.r#type.parse();
         kind.is_ok_and(|kind| caller.can_read(&Key::new(kind, &skipped.mesh, &skipped.name)))
     });
+    zone.unlisted_skips.retain(|skips| is_visible(&skips.mesh));
 
     for reason in [&mut zone.pending, &mut zone.rejected, &mut zone.fenced].into_iter().flatten() {
         HIDDEN.clone_into(reason);

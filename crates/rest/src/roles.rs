@@ -87,6 +87,8 @@ pub enum BindingError {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Roles {
     bindings: Vec<Binding>,
+    /// Set while the file cannot be loaded, so that the bindings are those of an earlier version.
+    pub(crate) reload_error: Option<RolesFileError>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -185,7 +187,7 @@ impl Roles {
             raw.validate().map_err(|reason| RolesError::Binding { index, reason })
         };
         let bindings: Result<_, _> = file.bindings.into_iter().enumerate().map(binding).collect();
-        Ok(Self { bindings: bindings? })
+        Ok(Self { bindings: bindings?, reload_error: None })
     }
 
     pub(crate) fn allow(
@@ -326,7 +328,7 @@ pub fn roles(
     let text = read(path)?;
     let roles = parse_file(path, &text)?;
     let (roles_tx, roles) = watch::channel(Arc::new(roles));
-    let reloader = RolesReloader { path: path.to_owned(), text, last_error: None, roles: roles_tx };
+    let reloader = RolesReloader { path: path.to_owned(), text, roles: roles_tx };
     tasks.spawn("roles", poll_files(reloader, RolesReloader::poll, tasks.token()));
     Ok(roles)
 }
@@ -335,25 +337,24 @@ struct RolesReloader {
     path: PathBuf,
     /// The content that was last loaded successfully.
     text: String,
-    last_error: Option<RolesFileError>,
     roles: watch::Sender<Arc<Roles>>,
 }
 
 impl RolesReloader {
     fn poll(&mut self) {
-        match self.reload() {
-            Ok(false) => self.last_error = None,
-            Ok(true) => {
-                self.last_error = None;
-                let path = &self.path;
-                tracing::info!(?path, "roles reloaded");
-            }
-            Err(error) if self.last_error.as_ref() != Some(&error) => {
-                tracing::warn!(%error, "failed to reload roles; keeping the previous ones");
-                self.last_error = Some(error);
-            }
-            Err(_) => {}
+        let result = self.reload();
+        if result == Ok(true) {
+            tracing::info!(path = ?self.path, "roles reloaded");
         }
+
+        let error = result.err();
+        if error == self.roles.borrow().reload_error {
+            return;
+        }
+        if let Some(error) = &error {
+            tracing::warn!(%error, "failed to reload roles; keeping the previous ones");
+        }
+        self.roles.send_modify(|roles| Arc::make_mut(roles).reload_error = error);
     }
 
     fn reload(&mut self) -> Result<bool, RolesFileError> {
@@ -492,8 +493,8 @@ bindings:
         let empty = "bindings: []\n";
         std::fs::write(&path, empty).unwrap();
         let (roles_tx, roles) = watch::channel(Arc::new(Roles::default()));
-        let (text, last_error) = (empty.to_owned(), None);
-        let mut reloader = RolesReloader { path: path.clone(), text, last_error, roles: roles_tx };
+        let mut reloader =
+            RolesReloader { path: path.clone(), text: empty.to_owned(), roles: roles_tx };
         reloader.poll();
         assert_eq!(**roles.borrow(), Roles::default());
         std::fs::write(&path, FILE).unwrap();
@@ -504,18 +505,21 @@ bindings:
         for inject in faults {
             inject();
             reloader.poll();
-            assert!(reloader.last_error.is_some());
-            assert_eq!(**roles.borrow(), Roles::parse(FILE).unwrap(), "previous roles are kept");
+            assert!(roles.borrow().reload_error.is_some());
+            assert_eq!(
+                roles.borrow().bindings,
+                Roles::parse(FILE).unwrap().bindings,
+                "previous roles are kept"
+            );
         }
         std::fs::write(&path, empty).unwrap();
         let mode = |mode| std::fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
         mode(0o666);
         reloader.poll();
-        let reason = reloader.last_error.clone().unwrap().reason.to_string();
+        let reason = roles.borrow().reload_error.clone().unwrap().reason.to_string();
         assert!(reason.contains("path is world-writable"), "{reason}");
         mode(0o644);
         reloader.poll();
         assert_eq!((**roles.borrow()).clone(), Roles::default());
-        assert_eq!(reloader.last_error, None);
     }
 }

@@ -97,7 +97,9 @@ pub(crate) struct References {
     pub(crate) is_placeholder: bool,
     /// Whether this is a cluster that Envoy acknowledges only after its first health checks.
     pub(crate) has_health_check: bool,
-    /// For a cluster of an egress, its mesh.
+    /// Whether a patch has changed or added it, so that Envoy may well reject it.
+    pub(crate) is_patched: bool,
+    /// For a cluster of an ingress or an egress, its mesh.
     pub(crate) mesh: Option<Arc<str>>,
     /// For the listener of an egress, the permissions of each cluster that it connects to after a handshake.
     pub(crate) handshake_checks: BTreeMap<Arc<str>, Authorization>,

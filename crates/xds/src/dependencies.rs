@@ -108,7 +108,7 @@ impl Dependencies {
             exceeds_quota: plan.exceeds_quota,
             has_direct_access: !plan.direct_access.is_empty(),
             // The endpoints of the service that lost an SNI must not replace those of its holder.
-            needs_replan: plan.has_conflict
+            needs_replan: plan.omits_routes
                 || !plan.private_endpoints.is_empty()
                 || plan.problems.iter().any(is_peer_problem)
                 || plan.subsets.iter().any(|subset| !subset.problems.is_empty()),
@@ -141,6 +141,9 @@ impl World {
             return (!service.facts.is_remote).then(Vec::new);
         }
         if proxy.kind == ProxyKind::Ingress {
+            if !self.mesh(mesh)?.mtls.takes_tls {
+                return Some(Vec::new());
+            }
             let encode = |route: &Arc<SniRoute>| {
                 route
                     .problems
@@ -230,7 +233,7 @@ impl World {
     pub fn permissions(&self, proxy: &Proxy, state: &PlanState) -> Vec<ResourceUpdate> {
         let Some(mut plan) = plan::plan_permissions(self, proxy, state) else { return Vec::new() };
         let mut config = envoy::config(&plan, &[]);
-        patch::apply(self.quotas(), proxy, &mut plan, &mut config);
+        patch::apply(self, proxy, &mut plan, &mut config);
 
         let mut updates = Vec::new();
         for kind in ResourceType::ALL {

@@ -91,7 +91,7 @@ pub fn configure_with(
         }
     }
     let mut config = envoy::config(&plan, &identities);
-    let patched = patch::apply(world.quotas(), proxy, &mut plan, &mut config);
+    let patched = patch::apply(world, proxy, &mut plan, &mut config);
     let mut dependencies = Dependencies::new(proxy, &plan);
     dependencies.state.patched = patched.into();
     ProxyConfig { config, problems: plan.problems, dependencies, listeners: plan.listeners }

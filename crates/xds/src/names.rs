@@ -4,7 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use higuma_model::fnv1a;
+use higuma_model::SniParts;
 use higuma_model::spec::{Protocol, Tags};
 use higuma_policy::Destination;
 use higuma_policy::plan::{Collector, CollectorProtocol};
@@ -21,9 +21,6 @@ const MIRROR_SUFFIX: &str = "|mirror";
 
 /// The longest SNI that TLS clients send and Envoy accepts.
 pub(crate) const MAX_SNI_BYTES: usize = 255;
-
-/// Longer names are truncated in the SNI of a resource.
-const MAX_SNI_PART_BYTES: usize = 62;
 
 /// Length of the hash that distinguishes a service's clusters. Collisions are infeasible.
 const CLUSTER_HASH_BYTES: usize = 16;
@@ -121,11 +118,7 @@ pub(crate) fn sni(mesh: &str, service: &str, tags: &Tags) -> String {
     let Some(ServiceId { kind, name, port, .. }) = ServiceId::parse(service) else {
         return sni_with(mesh, service, tags, |text| text, |tag| tag);
     };
-    let hash = fnv1a(format!("{name};{mesh};").bytes());
-    let [name, mesh] = [name, mesh].map(|text| match text.get(..MAX_SNI_PART_BYTES) {
-        Some(start) if start != text => format!("{start}x"),
-        _ => text.to_owned(),
-    });
+    let SniParts { hash, name, mesh } = SniParts::new(mesh, name);
     let kind = abbreviations(kind)[0];
     format!("a{hash:016x}.{name}.{port}.{mesh}.{kind}")
 }

@@ -124,6 +124,7 @@ fn restrict(zone: &Zone, report: &mut ZoneReport) {
         "" => true,
         mesh => zone.may_serve(mesh),
     });
+    report.unlisted_skips.retain(|skips| zone.may_serve(&skips.mesh));
 
     let reported = MeshVersions(std::mem::take(&mut report.mesh_versions));
     let mut bounded = MeshVersions::new(reported.get(MeshVersions::ALL));
@@ -176,6 +177,12 @@ impl Progress for Reports {
             received: reported.effective_version(replica.received),
             in_sync: replica.in_sync,
         });
+        let unlisted_skips =
+            report.unlisted_skips.iter().map(|skips| higuma_api::progress::UnlistedSkips {
+                mesh: skips.mesh.clone(),
+                zone: skips.zone.clone(),
+                fingerprints: skips.fingerprints.clone(),
+            });
         let mut mesh_versions = MeshVersions(report.mesh_versions.clone());
         for version in mesh_versions.0.values_mut() {
             *version = reported.effective_version(*version);
@@ -196,6 +203,7 @@ impl Progress for Reports {
             behind: reported.report.behind,
             laggards: laggards.collect(),
             skipped: report.skipped.iter().cloned().map(to_api).collect(),
+            unlisted_skips: unlisted_skips.collect(),
             age_ms: reported.age_ms(),
             up_to_date: lowest >= snapshot.version(),
             fenced: None,
@@ -212,7 +220,7 @@ impl Progress for Reports {
         else {
             return Vec::new();
         };
-        let convert = |CredentialNotice { mesh, proxy, message, rejected }| Notice {
+        let convert = |CredentialNotice { mesh, proxy, message, rejected, .. }| Notice {
             zone: zone.to_owned(),
             mesh,
             proxy,

@@ -1,5 +1,7 @@
 //! Zone-wide delivery status. The store lists the proxies that must confirm a change. A proxy that
-//! no responding replica accounts for is silent.
+//! no responding replica accounts for is silent, and so is one that is rejected but may still serve traffic.
+
+use std::collections::BTreeSet;
 
 use higuma_api::progress::MeshVersions;
 use higuma_kds::inbox::{Laggard, Replica, ZoneReport};
@@ -9,12 +11,15 @@ use higuma_store::NodeId;
 
 use super::{MAX_LAGGARDS, merge_reports, report, skipped};
 use crate::replica::acks::Proxies;
+use crate::replica::expiries;
 use crate::replica::peers::{PeerStatus, Peers};
 use crate::start::SAFE_MODE;
 use crate::view::View;
 use crate::zone::Zone;
 
 const SILENT: &str = "not connected to the control plane, so its configuration is unknown";
+const REJECTED: &str = "its credential is rejected, so it may still run with its last configuration: \
+    give it a new one, or revoke the old one";
 
 pub(crate) struct Delivery {
     pub(super) report: ZoneReport,
@@ -30,7 +35,8 @@ impl Delivery {
         let view = zone.views.borrow().clone();
         let peers = zone.replicas.as_ref().map(|replicas| replicas.view().peers);
         let peers = peers.unwrap_or_default();
-        let mut delivery = Self::new(&zone.role, &view, &zone.acks.proxies(), &peers);
+        let rejected = expiries::rejected_but_serving(zone);
+        let mut delivery = Self::new(&zone.role, &view, &zone.acks.proxies(), &peers, &rejected);
         zone.rejected.borrow().limit(&mut delivery.report);
         for mesh in zone.rejected.borrow().meshes() {
             delivery.hold_back(mesh);
@@ -41,10 +47,18 @@ impl Delivery {
         }
 
         let everywhere = Vec::from_iter(view.world.skipped());
-        let mut all = skipped::describe(&zone.role, &view.snapshot, &everywhere);
+        let everywhere = skipped::describe(&zone.role, &view.snapshot, &everywhere);
+        let mut all = everywhere.listed;
         all.append(&mut delivery.report.skipped);
         all.extend(zone.rejected.borrow().by_global(&zone.name, &view.snapshot));
-        delivery.report.skipped = skipped::select(all);
+        if let Some(watcher) = &zone.kubernetes {
+            let objects = watcher.cluster().borrow().rejected_objects();
+            all.extend(skipped::describe_objects(&zone.role, objects));
+        }
+        let unlisted = everywhere.unlisted.iter().chain(&delivery.report.unlisted_skips);
+        let skipped = skipped::select(&zone.role, all, unlisted);
+        delivery.report.skipped = skipped.listed;
+        delivery.report.unlisted_skips = skipped.unlisted;
 
         let received = delivery.report.received;
         let members = zone.store.members().into_keys().map(|id| {
@@ -58,7 +72,13 @@ impl Delivery {
         delivery
     }
 
-    fn new(role: &Role, view: &View, proxies: &Proxies, peers: &Peers) -> Self {
+    fn new(
+        role: &Role,
+        view: &View,
+        proxies: &Proxies,
+        peers: &Peers,
+        rejected: &BTreeSet<Key>,
+    ) -> Self {
         let peers: Vec<&PeerStatus> =
             peers.keys().filter_map(|id| responding(peers, *id)).collect();
         let own = report(role, &view.snapshot, proxies);
@@ -76,11 +96,13 @@ impl Delivery {
             }
         }
 
-        let silent = view.proxy_index.registered.iter().filter(|(key, fingerprint)| {
+        let registered = &view.proxy_index.registered;
+        let silent = registered.iter().filter(|(key, fingerprint)| {
             !proxies.connected.contains(fingerprint)
                 && !peers.iter().any(|status| covers(status, view, key, **fingerprint))
         });
-        let silent: Vec<Key> = silent.map(|(key, _)| key.clone()).collect();
+        let mut silent: Vec<Key> = silent.map(|(key, _)| key.clone()).collect();
+        silent.extend(rejected.iter().filter(|key| !registered.contains_key(*key)).cloned());
 
         let in_transition = meshes_in_transition(view, &connected);
         let mut delivery =
@@ -98,7 +120,7 @@ impl Delivery {
         report.connected_version = report.version;
         if !silent.is_empty() {
             report.version = 0;
-            add_silent(report, &silent);
+            add_silent(report, &silent, rejected);
         }
         let removed = view.proxy_index.removed.iter().map(|key| match key.mesh() {
             "" => key.name().to_owned(),
@@ -173,7 +195,7 @@ fn meshes_in_transition<'a>(view: &'a View, confirmed: &MeshVersions) -> Vec<&'a
 }
 
 /// Lists silent proxies after the late ones. Each group can use at least half of the list.
-fn add_silent(report: &mut ZoneReport, silent: &[Key]) {
+fn add_silent(report: &mut ZoneReport, silent: &[Key], rejected: &BTreeSet<Key>) {
     report.silent = u32::try_from(silent.len()).unwrap_or(u32::MAX);
     let late = report.laggards.partition_point(|laggard| laggard.version < report.received);
     let at = late.min(MAX_LAGGARDS / 2);
@@ -181,7 +203,7 @@ fn add_silent(report: &mut ZoneReport, silent: &[Key]) {
         mesh: key.mesh().to_owned(),
         name: key.name().to_owned(),
         version: 0,
-        reason: SILENT.to_owned(),
+        reason: if rejected.contains(key) { REJECTED } else { SILENT }.to_owned(),
     });
     report.laggards.splice(at..at, listed);
     super::truncate_laggards(&mut report.laggards);
@@ -221,7 +243,8 @@ mod tests {
                 PeerStatus { report, connected, received_digest: Some(0), ..PeerStatus::default() };
             let (role, peers) =
                 (Role::Standalone("east".into()), single_peer(status, remaining_proxies));
-            let report = Delivery::new(&role, &view, &Proxies::default(), &peers).report;
+            let report =
+                Delivery::new(&role, &view, &Proxies::default(), &peers, &BTreeSet::new()).report;
             assert_eq!((report.version, report.silent), expected, "{peers:?}");
         }
     }

@@ -8,11 +8,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use higuma_api::progress::{Laggard, MeshVersions};
-use higuma_kds::inbox::Skipped;
 use higuma_model::Key;
 use higuma_xds::Versions;
 use tokio::sync::watch;
 
+use crate::progress::skipped::SkipList;
 use crate::replica::proxy_index::fingerprint;
 
 /// Acknowledgment state of one proxy.
@@ -26,7 +26,7 @@ pub(crate) struct AckState {
     /// NACKs, and parts omitted from the configuration.
     pub(crate) faults: Arc<[String]>,
     /// The resources that are skipped for this proxy. Each is also a fault.
-    pub(crate) skipped: Arc<[Skipped]>,
+    pub(crate) skipped: Arc<SkipList>,
 }
 
 impl AckState {
@@ -171,7 +171,7 @@ impl Acks {
         stream: u64,
         applied: Option<Versions>,
         faults: &Arc<[String]>,
-        skipped: &Arc<[Skipped]>,
+        skipped: &Arc<SkipList>,
     ) {
         let mut proxies = self.proxies();
         let previous = proxies.by_key.get(key).filter(|previous| previous.stream == stream);

@@ -1,13 +1,13 @@
 //! Credential expiry of this replica's proxies, and the proxies rejected for invalid credentials.
 //! Kept in memory, so that a rejected client causes no write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use higuma_kds::inbox::CredentialNotice;
 use higuma_model::spec::{DataplaneInsight, Presence};
-use higuma_model::{Key, Snapshot, fair_order};
+use higuma_model::{Key, Snapshot, Timestamp, fair_order};
 use higuma_rest::expiry::{Credentials, Expiry};
 use higuma_serve::{Budget, Permit};
 use higuma_tokens::TokenError;
@@ -45,11 +45,64 @@ struct Proxies {
 }
 
 struct Rejection {
-    expiry: Expiry,
-    /// `None` if it simply expired.
-    problem: Option<&'static str>,
+    credential: Arc<SignedCredential>,
+    cause: Cause,
     at: Instant,
     _permit: Permit,
+}
+
+/// The reason that a credential is no longer valid.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Expired,
+    KeyDeleted,
+    /// Only this makes the agent close its inbound listeners.
+    Revoked,
+}
+
+impl Cause {
+    /// Returns `None` if the zone accepts the credential.
+    fn of(zone: &Zone, credential: &SignedCredential) -> Option<Self> {
+        if zone.auth != DataplaneAuth::Required {
+            return None;
+        }
+        Some(match credential.problem(zone)? {
+            TokenError::Revoked => Self::Revoked,
+            TokenError::UnknownKey(_) => Self::KeyDeleted,
+            _ => Self::Expired,
+        })
+    }
+}
+
+/// A proxy that gets a notice.
+struct Subject<'a> {
+    key: &'a Key,
+    expiry: &'a Expiry,
+    /// `None` if it is connected, and its credential expires soon.
+    cause: Option<Cause>,
+}
+
+impl Subject<'_> {
+    fn may_serve(&self) -> bool {
+        self.cause.is_some_and(|cause| cause != Cause::Revoked)
+    }
+
+    fn notice(&self, now: Timestamp) -> Option<CredentialNotice> {
+        let message = match self.cause {
+            Some(Cause::Revoked) => self.expiry.message("is revoked"),
+            Some(Cause::KeyDeleted) => {
+                self.expiry.message("was signed by a key that has been deleted")
+            }
+            Some(Cause::Expired) | None => self.expiry.warning(now)?,
+        };
+        Some(CredentialNotice {
+            mesh: self.key.proxy_scope().to_owned(),
+            proxy: self.key.name().to_owned(),
+            message,
+            rejected: self.cause.is_some(),
+            may_serve: self.may_serve(),
+        })
+    }
 }
 
 impl Default for Expiries {
@@ -77,22 +130,16 @@ impl Expiries {
     }
 
     /// Lists the proxy as rejected if `credential`, which must cover it, is no longer valid.
-    pub(crate) fn check(&self, zone: &Zone, key: &Key, credential: &SignedCredential) {
-        let problem = match credential
-            .problem(zone)
-            .filter(|_| zone.auth == DataplaneAuth::Required)
-        {
-            None => return,
-            Some(TokenError::Revoked) => Some("is revoked"),
-            Some(TokenError::UnknownKey(_)) => Some("was signed by a key that has been deleted"),
-            Some(_) => None,
-        };
-        let (mut proxies, expiry) = (self.proxies(), credential.expiry.clone());
+    pub(crate) fn check(&self, zone: &Zone, key: &Key, credential: &Arc<SignedCredential>) {
+        let Some(cause) = Cause::of(zone, credential) else { return };
+
+        let mut proxies = self.proxies();
         proxies.rejected.remove(key);
         if !proxies.connected.contains_key(key)
-            && let Some(_permit) = self.rejections.try_acquire(&expiry.name, 1)
+            && let Some(_permit) = self.rejections.try_acquire(&credential.expiry.name, 1)
         {
-            let rejection = Rejection { expiry, problem, at: Instant::now(), _permit };
+            let rejection =
+                Rejection { credential: credential.clone(), cause, at: Instant::now(), _permit };
             proxies.rejected.insert(key.clone(), rejection);
         }
     }
@@ -101,10 +148,10 @@ impl Expiries {
     /// keep firing.
     pub(crate) fn credentials(&self) -> Vec<Expiry> {
         let proxies = self.proxies();
-        let expired = proxies.rejected.values().filter(|entry| entry.problem.is_none());
+        let expired = proxies.rejected.values().filter(|entry| entry.cause == Cause::Expired);
         let connected = proxies.connected.values().map(|(expiry, _)| expiry);
         let mut all: Vec<_> =
-            connected.chain(expired.map(|entry| &entry.expiry)).cloned().collect();
+            connected.chain(expired.map(|entry| &entry.credential.expiry)).cloned().collect();
         drop(proxies);
         all.sort();
         all.dedup_by(|a, b| a.kind == b.kind && a.name == b.name);
@@ -118,29 +165,51 @@ impl Expiries {
         self.notices.subscribe()
     }
 
-    /// Every client gets a notice before any gets a second one. Rejections come first.
-    fn proxy_notices(&self, snapshot: &Snapshot) -> Vec<CredentialNotice> {
-        let (mut proxies, now) = (self.proxies(), now());
+    /// Forgets old rejections, and updates the cause of the others.
+    fn refresh_rejections(&self, zone: &Zone) {
+        let snapshot = zone.store.snapshot();
+        let mut proxies = self.proxies();
         proxies.rejected.retain(|key, entry| {
             // The store takes a moment to show that a rejected proxy is offline.
             let age = entry.at.elapsed();
-            age < REJECTION_TTL / 20 || age < REJECTION_TTL && !is_online(snapshot, key)
+            age < REJECTION_TTL / 20 || age < REJECTION_TTL && !is_online(&snapshot, key)
         });
-        let rejected = proxies.rejected.iter().filter(|(key, _)| !is_online(snapshot, key));
-        let rejected = rejected.map(|(key, entry)| (key, &entry.expiry, Some(entry)));
-        let due = proxies.connected.iter().filter(|(_, (expiry, _))| expiry.is_due(now));
-        let mut all: Vec<_> =
-            rejected.chain(due.map(|(key, (expiry, _))| (key, expiry, None))).collect();
-        all.sort_by_key(|(_, expiry, rejection)| (rejection.is_none(), expiry.at));
-        let all = fair_order(all, 1, |&(_, expiry, _)| (&expiry.name, 1));
-        let listed = all.iter().take(MAX_NOTICES).filter_map(|(key, expiry, rejection)| {
-            let message = match rejection.and_then(|rejection| rejection.problem) {
-                Some(problem) => expiry.message(problem),
-                None => expiry.warning(now)?,
-            };
-            let (mesh, proxy) = (key.proxy_scope().to_owned(), key.name().to_owned());
-            Some(CredentialNotice { mesh, proxy, message, rejected: rejection.is_some() })
+
+        for entry in proxies.rejected.values_mut() {
+            if entry.cause != Cause::Revoked {
+                entry.cause = Cause::of(zone, &entry.credential).unwrap_or(entry.cause);
+            }
+        }
+    }
+
+    /// Every mesh, and then every client, gets a notice before any gets a second one. Rejections come first.
+    fn proxy_notices(&self, snapshot: &Snapshot) -> Vec<CredentialNotice> {
+        let now = now();
+        let proxies = self.proxies();
+
+        let mut all = Vec::new();
+        for (key, entry) in &proxies.rejected {
+            if !is_online(snapshot, key) {
+                all.push(Subject {
+                    key,
+                    expiry: &entry.credential.expiry,
+                    cause: Some(entry.cause),
+                });
+            }
+        }
+        for (key, (expiry, _)) in &proxies.connected {
+            if expiry.is_due(now) {
+                all.push(Subject { key, expiry, cause: None });
+            }
+        }
+
+        all.sort_by_key(|subject| {
+            (!subject.may_serve(), subject.cause.is_none(), subject.expiry.at)
         });
+        let all = fair_order(all, 1, |subject| (&subject.expiry.name, 1));
+        let all = fair_order(all, 1, |subject| (subject.key.proxy_scope(), 1));
+
+        let listed = all.iter().take(MAX_NOTICES).filter_map(|subject| subject.notice(now));
         let omitted = (all.len() > MAX_NOTICES).then(|| {
             let count = all.len() - MAX_NOTICES;
             general_notice(format!("{count} more proxies have expiring or rejected credentials"))
@@ -171,6 +240,8 @@ fn general_notice(message: String) -> CredentialNotice {
 /// Keeps the notices current, including those about this replica's own TLS files.
 pub(crate) async fn refresh(zone: Arc<Zone>, credentials: Credentials) -> anyhow::Result<()> {
     loop {
+        zone.expiries.refresh_rejections(&zone);
+
         let files = credentials
             .files()
             .into_iter()
@@ -185,6 +256,13 @@ pub(crate) async fn refresh(zone: Arc<Zone>, credentials: Credentials) -> anyhow
             return Ok(());
         }
     }
+}
+
+/// Returns the proxies that any replica rejects, but that may still serve traffic with their last configuration.
+pub(crate) fn rejected_but_serving(zone: &Zone) -> BTreeSet<Key> {
+    let notices = zone_notices(zone);
+    let serving = notices.iter().filter(|notice| notice.may_serve);
+    serving.map(|notice| Key::proxy(&notice.mesh, &notice.proxy)).collect()
 }
 
 /// Returns the notices of this replica and of all reachable peers.

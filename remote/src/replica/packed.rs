@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use higuma_model::Document;
+use higuma_model::{Document, Labels};
 use miniz_oxide::deflate::compress_to_vec;
 use miniz_oxide::inflate::decompress_to_vec;
 use serde_json::{Map, Value};
@@ -26,6 +26,10 @@ impl From<Document> for PackedDocument {
 }
 
 impl PackedDocument {
+    pub(crate) fn labels(&self) -> &Labels {
+        &self.envelope.labels
+    }
+
     pub(crate) fn name(&self) -> &str {
         &self.envelope.name
     }

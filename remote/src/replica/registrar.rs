@@ -7,6 +7,7 @@ mod ingresses;
 mod input;
 pub(crate) mod plan;
 mod presence;
+mod rates;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -17,7 +17,6 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 use futures::future::OptionFuture;
 use futures::stream::{self, Stream};
 use higuma_api::progress::Laggard;
-use higuma_kds::inbox::Skipped;
 use higuma_meter::Limits;
 use higuma_model::{Key, Kind, Rejection};
 use higuma_serve::{run_blocking, run_on_thread};
@@ -27,7 +26,7 @@ use higuma_xds::{
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
-use crate::progress::skipped;
+use crate::progress::skipped::{self, SkipList};
 use crate::replica::agents::Agent;
 use crate::replica::authn::{AuthnError, DataplaneAuth, RequestAuth};
 use crate::replica::connected::{ConnectedProxy, ConnectionGuard, RegisterError};
@@ -125,7 +124,7 @@ pub(crate) struct ProxyStream {
     withheld: bool,
     registration: Registration,
     faults: Arc<[String]>,
-    skipped: Arc<[Skipped]>,
+    skipped: Arc<SkipList>,
     out: VecDeque<DeltaDiscoveryResponse>,
 }
 

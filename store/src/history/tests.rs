@@ -72,6 +72,11 @@ enum Step {
     Mesh(u8, bool),
     /// A write to a kind without history.
     Proxy(u8),
+    /// A large write to a mesh that no other step uses.
+    Tenant {
+        mesh: u8,
+        value: u8,
+    },
 }
 
 fn mesh(index: u8) -> &'static str {
@@ -100,6 +105,10 @@ fn operations(step: &Step) -> Vec<Operation> {
         ],
         Step::Mesh(at, true) => vec![draft(Key::mesh_resource(mesh(at)), "mesh")],
         Step::Mesh(at, false) => vec![Operation::DeleteMesh(mesh(at).into())],
+        Step::Tenant { mesh, value } => {
+            let key = Key::new(Kind::TrafficPermission, &format!("tenant-{mesh}"), "p");
+            vec![draft(key, &"x".repeat(50_000 + usize::from(value)))]
+        }
         Step::Proxy(value) => {
             vec![draft(Key::new(Kind::Dataplane, "even", "web"), &value.to_string())]
         }

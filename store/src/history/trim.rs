@@ -3,8 +3,7 @@
 //! Unlike compaction, each node decides this for itself. The edits of a resource refer only to each other, so those of
 //! one mesh can be folded into the base state without the rest.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::time::Duration;
 
 use higuma_model::Key;
@@ -14,8 +13,8 @@ use super::compact::RetentionLimits;
 use super::db::{Extent, Group, HistoryDb, Result, WriteBatch};
 use super::record::{StoredChange, encode_entry};
 
-/// Each mesh keeps one part in this many of the size limit.
-const MESH_SHARES: u64 = 8;
+/// Each mesh keeps one part in this many of the size limit, or a smaller one if there are many meshes.
+const MIN_SHARES: u64 = 8;
 /// Maximum number of groups rewritten per batch.
 const BATCH_GROUPS: usize = 16;
 /// The multiple of the size limit above which compaction no longer leaves the large meshes to trimming.
@@ -42,7 +41,7 @@ impl History {
             return relaxed;
         }
 
-        match self.read(move |db| db.plan_trims(excess, limits.bytes / MESH_SHARES)).await {
+        match self.read(move |db| db.plan_trims(excess, limits.bytes)).await {
             Ok(trims) if trims.is_empty() => return limits,
             Ok(trims) => self.apply_trims(trims).await,
             Err(error) => tracing::debug!(%error, "failed to trim history"),
@@ -68,26 +67,29 @@ impl History {
 }
 
 impl HistoryDb {
-    /// Returns the trims that free up to `excess` bytes, and leave about `share` bytes to each mesh.
-    fn plan_trims(&self, mut excess: u64, share: u64) -> Result<Vec<Trim>> {
-        let mut meshes = Vec::from_iter(self.bytes_by_mesh()?);
-        meshes.sort_by_cached_key(|(_, groups)| Reverse(groups.values().sum::<u64>()));
+    /// Returns the trims that free up to `excess` bytes. Each step shortens whichever mesh is then the largest, until all
+    /// are within their share of `limit`.
+    fn plan_trims(&self, mut excess: u64, limit: u64) -> Result<Vec<Trim>> {
+        let mut meshes = self.bytes_by_mesh()?;
+        // Together, the shares are less than what a compaction leaves.
+        let share = limit / MIN_SHARES.max(2 * meshes.len() as u64);
 
-        let mut trims = Vec::new();
-        for (mesh, groups) in meshes {
-            let mut remaining: u64 = groups.values().sum();
-            let mut until = None;
-            for (last, bytes) in groups {
-                if excess == 0 || remaining <= share {
-                    break;
-                }
-                excess = excess.saturating_sub(bytes);
-                remaining -= bytes;
-                until = Some(last);
-            }
-            trims.extend(until.map(|until| Trim { mesh, until }));
+        let mut by_size = BinaryHeap::new();
+        for (mesh, groups) in &meshes {
+            by_size.push((groups.values().sum::<u64>(), mesh.clone()));
         }
-        Ok(trims)
+
+        let mut trimmed = BTreeMap::new();
+        while excess > 0
+            && let Some((size, mesh)) = by_size.pop()
+            && size > share
+            && let Some((last, bytes)) = meshes.get_mut(&mesh).and_then(BTreeMap::pop_first)
+        {
+            excess = excess.saturating_sub(bytes);
+            trimmed.insert(mesh.clone(), last);
+            by_size.push((size - bytes, mesh));
+        }
+        Ok(trimmed.into_iter().map(|(mesh, until)| Trim { mesh, until }).collect())
     }
 
     /// Returns the size of each mesh's edits, by the last version of their group.

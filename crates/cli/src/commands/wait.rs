@@ -5,7 +5,7 @@ mod status;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use higuma_api::progress::{Notice, Notices, SkippedResource};
+use higuma_api::progress::SkippedResource;
 use higuma_model::{Key, Kind, printable_lines};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::{Map, Value, json};
@@ -240,27 +240,8 @@ async fn poll_until_settled(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let mut statuses = last_seen.ok_or_else(|| unconfirmed(version, &last_error))?;
-    let elapsed = started.elapsed();
-
-    if target == WaitTarget::Proxies && statuses.iter().all(ZoneStatus::is_settled) {
-        let notices = tokio::time::timeout_at(started + timeout, fetch_notices(client)).await;
-        if let Ok(Some(notices)) = notices {
-            tracker.add_rejected(&notices, &mut statuses);
-        } else {
-            for status in &mut statuses {
-                status
-                    .reasons
-                    .push("whether it rejects any proxy is unknown; see `higuma check`".to_owned());
-            }
-        }
-    }
-    Ok(WaitResult { target, version, statuses, elapsed })
-}
-
-async fn fetch_notices(client: &Client) -> Option<Vec<Notice>> {
-    let body = client.send(&Request::get(&["_credentials"])).await.ok()?.body;
-    Some(serde_json::from_value::<Notices>(body).ok()?.items)
+    let statuses = last_seen.ok_or_else(|| unconfirmed(version, &last_error))?;
+    Ok(WaitResult { target, version, statuses, elapsed: started.elapsed() })
 }
 
 /// Returns the failure for a committed change whose propagation status is unavailable.
@@ -317,9 +298,18 @@ impl WaitResult {
 
     /// Fails with [`Exit::Lagging`] if a zone skips one of the `changed` resources.
     fn check_in_effect(&self, changed: &[Key]) -> Result<(), Failure> {
-        let skipped = self.describe_skipped(|status, resource| {
+        let mut skipped = self.describe_skipped(|status, resource| {
             changed.iter().any(|key| status.is_written_here(resource, key))
         });
+        for status in &self.statuses {
+            for key in changed.iter().filter(|key| status.skips_unlisted(key)) {
+                let zone = &status.zone;
+                skipped.push(format!(
+                    "zone {zone} skips {key}, along with too many others to list all reasons: correct those first"
+                ));
+            }
+        }
+        skipped.truncate(MAX_LISTED);
         if skipped.is_empty() {
             return Ok(());
         }

@@ -8,14 +8,14 @@ use std::time::Duration;
 use bytes::{Buf as _, BytesMut};
 use higuma_model::Capabilities;
 use rustix::net::sockopt;
+use tokio::net::TcpStream;
 use tokio::net::tcp::WriteHalf;
-use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::{Loss, Losses};
 use crate::bootstrap::{LogRateLimiter, failure_backoff};
-use crate::host::may_connect;
+use crate::host;
 
 /// About 10,000 lines in Envoy's default format.
 pub(super) const MAX_QUEUE_BYTES: usize = 2 << 20;
@@ -92,13 +92,9 @@ impl Collector {
     /// Connects to the first reachable address of the collector.
     async fn connect(&self) -> io::Result<TcpStream> {
         let mut result = Err(io::Error::other("the name has no addresses"));
-        let host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
-        for address in timeout(CONNECT_TIMEOUT, lookup_host(&self.address)).await?? {
-            if !may_connect(self.capabilities, host.trim_matches(['[', ']']), address.ip()) {
-                let reason = "it has a local address; add local-addresses to --capabilities";
-                result = Err(io::Error::other(reason));
-                continue;
-            }
+        for address in
+            timeout(CONNECT_TIMEOUT, host::resolve(self.capabilities, &self.address)).await??
+        {
             let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
             result = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
             if result.is_ok() {

@@ -16,14 +16,14 @@ use crate::scrape::IssuedConfigs;
 use crate::settings::Settings;
 use crate::state::{Cache, StateDir};
 use crate::status::{Link, Status};
-use crate::upstream_limit::UpstreamLimiter;
+use crate::upstream_limit::{SharedProxy, UpstreamLimiter};
 use crate::{AdminAddress, ControlPlane, ProxyArgs, ProxyDocument, Sidecar, expiry, lock, reload};
 
 pub(super) struct Agent {
     pub(super) admin: AdminAddress,
     pub(super) status: Status,
     pub(super) scrapes: Arc<IssuedConfigs>,
-    /// Set for an egress.
+    /// Set for an ingress or an egress.
     pub(super) upstreams: Option<UpstreamLimiter>,
     control_plane: ControlPlane,
     sockets: Sockets,
@@ -60,11 +60,16 @@ impl Agent {
         if sidecar.dns_port.is_some() {
             accepted.track_names(cache.as_ref().map(|cache| &cache.resources));
         }
+        let shared = match document.kind {
+            Kind::ZoneIngress => Some(SharedProxy::Ingress),
+            Kind::ZoneEgress => Some(SharedProxy::Egress),
+            _ => None,
+        };
         Ok(Self {
             admin: settings.admin.map_or_else(|| AdminAddress::Socket(sockets.admin()), Into::into),
             status: Status::default(),
             scrapes: Arc::default(),
-            upstreams: (document.kind == Kind::ZoneEgress).then(UpstreamLimiter::default),
+            upstreams: shared.map(UpstreamLimiter::new),
             cache: Mutex::new(cache),
             bootstrap: OnceLock::new(),
             accepted: Mutex::new(accepted),

@@ -11,6 +11,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use futures::future::join_all;
 use higuma_api::query::{AdminPage, Probe, ProbeResult, QueryError, Reply, encode};
+use higuma_model::Capabilities;
 use regex::Regex;
 use tokio::time::Instant;
 
@@ -34,6 +35,7 @@ static SECRET_HEADER: LazyLock<Regex> = LazyLock::new(|| {
 
 pub(crate) struct Inspector {
     admin: Admin,
+    capabilities: Capabilities,
     meter: Mutex<Meter>,
 }
 
@@ -46,8 +48,8 @@ fn redact(dump: &str) -> String {
 }
 
 impl Inspector {
-    pub(crate) fn new(admin: &AdminAddress) -> Result<Self, CallError> {
-        Ok(Self { admin: Admin::new(admin)?, meter: Mutex::default() })
+    pub(crate) fn new(admin: &AdminAddress, capabilities: Capabilities) -> Result<Self, CallError> {
+        Ok(Self { admin: Admin::new(admin)?, capabilities, meter: Mutex::default() })
     }
 
     pub(crate) async fn page(&self, page: AdminPage) -> Reply {
@@ -72,7 +74,8 @@ impl Inspector {
     }
 
     pub(crate) async fn probe(&self, Probe { targets, cluster }: &Probe) -> Reply {
-        let connections = join_all(targets.iter().take(MAX_TARGETS).map(probe::connect));
+        let targets = targets.iter().take(MAX_TARGETS);
+        let connections = join_all(targets.map(|target| probe::connect(target, self.capabilities)));
         let (outcomes, sample) = tokio::join!(connections, self.sample(traffic::HEALTH_PAGE));
         let (sample, mut meter) = (sample.map_err(failed)?, lock(&self.meter));
         let is_unhealthy = cluster.as_ref().is_some_and(|cluster| sample.is_unhealthy(cluster));

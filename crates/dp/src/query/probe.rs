@@ -4,9 +4,12 @@ use std::io;
 use std::time::Duration;
 
 use higuma_api::query::{HttpVersion, ProbeOutcome, Target};
+use higuma_model::Capabilities;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
+
+use crate::host;
 
 /// For connecting, and again for the response. Both fit in the query's timeout.
 const TIMEOUT: Duration = Duration::from_millis(1500);
@@ -17,8 +20,8 @@ const HTTP1_REQUEST: &[u8] = b"OPTIONS * HTTP/1.1\r\nhost: localhost\r\nuser-age
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const SETTINGS_FRAME: u8 = 4;
 
-pub(super) async fn connect(target: &Target) -> ProbeOutcome {
-    let mut stream = match timeout(TIMEOUT, open(target)).await {
+pub(super) async fn connect(target: &Target, capabilities: Capabilities) -> ProbeOutcome {
+    let mut stream = match timeout(TIMEOUT, open(target, capabilities)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) if error.raw_os_error().is_some() => {
             return ProbeOutcome::Unreachable(error.kind().to_string());
@@ -42,9 +45,14 @@ pub(super) async fn connect(target: &Target) -> ProbeOutcome {
     }
 }
 
-async fn open(Target { address, source, .. }: &Target) -> io::Result<TcpStream> {
-    let Some(source) = source else { return TcpStream::connect(address).await };
+async fn open(
+    Target { address, source, .. }: &Target,
+    capabilities: Capabilities,
+) -> io::Result<TcpStream> {
+    let addresses = host::resolve(capabilities, address).await?;
+    let Some(source) = source else { return TcpStream::connect(&addresses[..]).await };
+
     let socket = if source.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.bind((*source, 0).into())?;
-    socket.connect(lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?).await
+    socket.connect(addresses[0]).await
 }

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use higuma_api::query::{AGENT_TYPE_URL, AgentQuery, QueryError, Reply, encode};
+use higuma_model::Capabilities;
 use prost::Message as _;
 use tokio::sync::mpsc;
 
@@ -18,11 +19,12 @@ const MAX_QUERIES: usize = 16;
 /// Returns the sender of queries, and the future that answers them on `requests`.
 pub(super) fn serve(
     admin: &AdminAddress,
+    capabilities: Capabilities,
     requests: &mpsc::Sender<Bytes>,
 ) -> (mpsc::Sender<Response>, impl Future<Output = Infallible>) {
     let (sender, mut receiver) = mpsc::channel(MAX_QUERIES);
     let answers = async move {
-        if let Ok(inspector) = &Inspector::new(admin) {
+        if let Ok(inspector) = &Inspector::new(admin, capabilities) {
             let queries = stream::poll_fn(|context| receiver.poll_recv(context));
             queries
                 .for_each_concurrent(MAX_QUERIES, |query| answer(inspector, query, requests))

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use crate::hello::Hello;
-use crate::inbox::{Flow, MAX_SKIPPED, ZoneReport, Zones};
+use crate::inbox::{Flow, MAX_SKIPPED, MAX_UNLISTED_OWNERS, ZoneReport, Zones};
 use crate::messages::{self, Response as List};
 use crate::proto::higuma::kds::v1::owned_server::Owned;
 use crate::proto::higuma::kds::v1::report_server::Report;
@@ -125,6 +125,8 @@ impl Report for ReportService {
         report.skipped.retain(|skipped| prost::Message::encoded_len(skipped) <= MAX_SKIPPED_BYTES);
         report.skipped.truncate(MAX_SKIPPED);
         report.skipped.shrink_to_fit();
+        report.unlisted_skips.truncate(MAX_UNLISTED_OWNERS);
+        report.unlisted_skips.shrink_to_fit();
         self.zones.report(report);
         Ok(Response::new(ReportReceived { interval_ms: REPORT_INTERVAL_SECONDS * 1000 }))
     }

@@ -4,7 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, PoisonError};
 
 use futures::stream::{self, BoxStream, StreamExt};
-use higuma_model::Kind;
+use higuma_model::{Key, Kind, Snapshot};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::JoinSet;
@@ -169,6 +169,7 @@ impl ToGlobalStream {
             match action {
                 Action::Reply(request) => self.out.push_back(*request),
                 Action::Apply(batch) => {
+                    confirm_admission(&self.global, &self.guard.hello, &local).await?;
                     writer.run(write(self.global.zones.clone(), batch)).await?;
                     self.out.extend(self.receiver.applied());
                 }
@@ -180,6 +181,27 @@ impl ToGlobalStream {
         }
         Ok(true)
     }
+}
+
+/// Checks that the zone still has the rights that it had in `admitted_in`. A follower that receives nothing from its
+/// leader misses revocations, but can still forward writes.
+async fn confirm_admission(
+    global: &SyncService,
+    hello: &Hello,
+    admitted_in: &Snapshot,
+) -> Result<(), Status> {
+    if global.zones.read_index().await.is_none() {
+        return Err(Status::unavailable("this node has lost contact with a quorum"));
+    }
+    global.check_admitted(hello)?;
+
+    let key = Key::new(Kind::Zone, "", &hello.zone);
+    if global.snapshots.borrow().get(&key) != admitted_in.get(&key) {
+        return Err(Status::unavailable(
+            "the Zone has changed, so its resources must be sent again",
+        ));
+    }
+    Ok(())
 }
 
 /// Runs work that can take seconds without holding up Raft or the other zones.

@@ -118,6 +118,32 @@ fn object_in_another_namespace_does_not_keep_a_resource() {
 }
 
 #[test]
+fn tenant_with_the_name_of_a_system_namespace_gets_no_mesh_service() {
+    let zone = placement(Role::Standalone("east".into()), "");
+    let mesh = json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Everywhere"}});
+    let state = snapshot([stored(&Document::parse(mesh).unwrap(), zone.role.owner())]);
+
+    for (namespace, expected) in [("shop", 1), ("mesh-system", 1), ("kuma-system", 0)] {
+        let mut service = service();
+        service["metadata"] =
+            json!({"namespace": namespace, "name": "api", "labels": {"kuma.io/mesh": "default"}});
+        let mut desired = Desired::default();
+        desired.update(Cluster { services: table(&[service]), ..cluster() }, &state, &zone);
+
+        let services = desired.entries.keys().filter(|(kind, ..)| *kind == Kind::MeshService);
+        assert_eq!(services.count(), expected, "{namespace}");
+    }
+}
+
+#[test]
+fn pod_is_charged_for_the_name_of_its_owner() {
+    let mut object = pod();
+    object["metadata"]["ownerReferences"][0]["name"] = "a".repeat(100_000).into();
+    let pod = crate::objects::Pod::parse(serde_json::from_value(object).unwrap()).unwrap();
+    assert!(pod.cost().unwrap().amount > 100_000);
+}
+
+#[test]
 fn tenant_service_selects_only_its_namespace() {
     let zone = placement(Role::Standalone("east".into()), "");
     let import = |selector: Value| {

@@ -19,7 +19,7 @@ use crate::schema::canonical_spec;
 use crate::spec::{Dataplane, Mesh, ZoneEgress, ZoneIngress};
 use crate::transaction::{Check, Draft, Operation};
 use crate::violation::{Violations, path};
-use crate::{Key, Kind, KindSpec, Loopback, Resource, Spec, validate};
+use crate::{Key, Kind, KindSpec, Loopback, Resource, SniParts, Spec, sni, validate};
 
 /// Labels that never change once a resource exists.
 const IMMUTABLE_LABELS: [&str; 3] = [labels::ORIGIN, labels::ZONE, labels::DISPLAY_NAME];
@@ -95,6 +95,9 @@ impl Admission<'_> {
             }
         }
         self.check_policy(&draft)?;
+        if stored.is_none() {
+            self.check_sni_is_free(&key)?;
+        }
         let labels_use_stored = check_immutable_labels(&draft.labels, stored)?;
         if spec_uses_stored || labels_use_stored {
             checks.push(self.unchanged_check(&key));
@@ -151,6 +154,27 @@ impl Admission<'_> {
         }
         self.role.check_writable(document.kind)?;
         self.admit(document, None, &[])
+    }
+
+    /// Rejects a new service that would take the calls to an existing one at the ingresses and egresses.
+    fn check_sni_is_free(&self, key: &Key) -> Result<(), Rejection> {
+        let has_sni = matches!(
+            key.kind(),
+            Kind::MeshService | Kind::MeshMultiZoneService | Kind::MeshExternalService
+        );
+        if !has_sni || key.name().len() <= sni::MAX_PART_BYTES {
+            return Ok(());
+        }
+
+        let wanted = SniParts::new(key.mesh(), key.name());
+        let owner = self.role.owner();
+        for other in self.snapshot.in_mesh(key.kind(), key.mesh()) {
+            if other.owner == owner && SniParts::new(key.mesh(), other.key.name()) == wanted {
+                let reason = format!("has the same SNI as {}; choose another name", other.key);
+                return Err(Rejection::invalid("name", reason));
+            }
+        }
+        Ok(())
     }
 
     /// Rejects loopback addresses unless this control plane allows them.

@@ -28,7 +28,7 @@ pub const DEFAULT_QUOTA_BYTES: u64 = 512 << 20;
 const RESERVE_DIVISOR: u64 = 8;
 
 /// The size of a change that counts as one more [change](Metric::Changes).
-const BYTES_PER_CHANGE: u64 = 32 << 10;
+pub const BYTES_PER_CHANGE: u64 = 32 << 10;
 
 const MIB: u64 = 1 << 20;
 
@@ -209,7 +209,7 @@ const fn default_limit(scope: QuotaScope, metric: Metric, total: u64) -> Option<
         (QuotaScope::Mesh, Metric::OmittedHosts) => 64,
         (QuotaScope::Zone, Metric::OmittedHosts) => 256,
         (QuotaScope::Service, Metric::ProxyMemory) => 16 * MIB,
-        (QuotaScope::Namespace | QuotaScope::User, Metric::Changes) => 600,
+        (QuotaScope::Namespace | QuotaScope::Service | QuotaScope::User, Metric::Changes) => 600,
         _ => return None,
     })
 }

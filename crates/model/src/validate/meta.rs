@@ -95,7 +95,7 @@ fn check_mesh(mesh: &str, violations: &mut Violations) {
 }
 
 /// Returns whether `label` is a lowercase DNS label.
-pub(crate) fn is_dns_label(label: &str) -> bool {
+pub fn is_dns_label(label: &str) -> bool {
     let is_valid = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
     !label.is_empty()
         && label.len() <= 63

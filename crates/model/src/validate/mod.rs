@@ -25,7 +25,8 @@ use crate::schema::{self, Source};
 use crate::spec::{Dataplane, Mesh, Zone, ZoneIngress};
 use crate::violation::{Violation, Violations, path};
 use crate::{Kind, SecretBytes, Spec, policy_scope};
-pub(crate) use meta::{MAX_LABELS, is_dns_label};
+pub(crate) use meta::MAX_LABELS;
+pub use meta::is_dns_label;
 
 /// The canonical spec of a valid document.
 #[derive(Debug, Clone, PartialEq, Eq)]

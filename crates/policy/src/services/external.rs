@@ -1,5 +1,7 @@
 //! MeshExternalService and ExternalService: servers outside the mesh.
 
+use std::collections::BTreeSet;
+
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -36,6 +38,11 @@ pub struct ExternalEndpoint {
     /// Endpoints with a higher number are used only if too few others are healthy.
     #[serde(default)]
     pub priority: u32,
+}
+
+impl ExternalEndpoint {
+    /// The number of distinct priorities that Envoy accepts in one cluster.
+    pub const MAX_PRIORITIES: u32 = 129;
 }
 
 /// TLS to a server outside the mesh, with PEM data of type `T`.
@@ -229,6 +236,15 @@ impl Certificates {
 
 impl Conf for MeshExternalService {
     fn validate(&self, _: Usage, at: &Field<'_>) {
+        let priorities =
+            BTreeSet::from_iter(self.endpoints.iter().map(|endpoint| endpoint.priority));
+        let limit = ExternalEndpoint::MAX_PRIORITIES;
+        if priorities.len() > limit as usize {
+            at.field("endpoints").reject(format!(
+                "must have at most {limit} distinct priorities, which is Envoy's limit"
+            ));
+        }
+
         let (at, tls) = (at.field("tls"), &self.tls);
         tls.version.to_plan().err().into_iter().for_each(|why| at.field("version").reject(why));
         tls.verification.certificates.validate(&at.field("verification"));

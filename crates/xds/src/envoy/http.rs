@@ -24,7 +24,7 @@ const MAX_MTLS_CONNECTION_SECS: i64 = 30;
 const PROBES: &str = "probes";
 const MONITORING_HEADERS_KIB: u32 = 16;
 const MONITORING_STREAMS: u32 = 8;
-/// The longest that a scrape takes, that its response waits to be read, and that its connection is reused.
+/// The longest that a scrape takes, and that its connection is reused.
 const SCRAPE_SECS: i64 = 30;
 /// The smallest HTTP/2 flow-control window that Envoy accepts.
 const MIN_WINDOW_BYTES: u32 = 65_535;
@@ -85,9 +85,9 @@ fn limit_to_monitoring(manager: &mut hcm::HttpConnectionManager) {
 /// Also discards the responses that a client does not read. The agent limits their rate, so this bounds their memory.
 pub(super) fn limit_to_scrapes(manager: &mut hcm::HttpConnectionManager) {
     limit_to_monitoring(manager);
-    manager.stream_flush_timeout = seconds(SCRAPE_SECS);
-    // The flush timeout of earlier Envoys.
-    manager.stream_idle_timeout = seconds(SCRAPE_SECS);
+    // HTTP/2 would multiply what a connection holds, and scrapers do not need it.
+    manager.codec_type = hcm::http_connection_manager::CodecType::Http1.into();
+    manager.http2_protocol_options = None;
 
     let options = manager.common_http_protocol_options.get_or_insert_default();
     options.max_stream_duration = seconds(SCRAPE_SECS);

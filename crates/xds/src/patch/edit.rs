@@ -6,6 +6,7 @@ use json_patch::PatchOperation;
 use serde_json::Value;
 
 use super::budget::{Budget, LimitExceeded};
+use super::hashing::InvalidHashTable;
 
 /// The reason that a patch does not fit a resource.
 #[derive(Debug, thiserror::Error)]
@@ -18,6 +19,8 @@ pub(super) enum EditError {
     JsonPatch(#[from] json_patch::PatchError),
     #[error(transparent)]
     Message(#[from] InvalidMessage),
+    #[error(transparent)]
+    HashTable(#[from] InvalidHashTable),
 }
 
 /// Returns the changed resource, or `None` to remove it.

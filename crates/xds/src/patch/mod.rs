@@ -4,24 +4,28 @@
 
 mod budget;
 mod edit;
+mod hashing;
+mod order;
 mod status;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use envoy_types::pb::google::protobuf::Any;
-use higuma_model::{Capability, Metric, QuotaScope, Quotas, quota_remedy};
+use higuma_model::{Capability, Metric, QuotaScope, quota_remedy};
 use higuma_policy::plan::{Operation, Patch, PatchChange, PatchTarget};
 use higuma_policy::{Tags, envoy_json};
 
 use budget::{Budget, Budgets, ProxyBudget};
 use edit::EditError;
+use order::PatchOrder;
 pub use status::PatchStatus;
 
 use crate::config::{Config, Encoded, References, ResourceType, digest};
 use crate::envoy::chains;
 use crate::plan::{Direction, Discovery, Handler, ListenerPlan, ProxyPlan, policy_key};
 use crate::proxy::{Problem, Proxy};
+use crate::world::World;
 
 /// A hash of a patch, including its policy.
 type PatchId = Arc<str>;
@@ -133,9 +137,14 @@ fn run_one(
     }
 
     let value = envoy_json::encode(&type_url, &after)?;
+    if patch.target == PatchTarget::Cluster {
+        hashing::check(&envoy_json::decode(&type_url, &value)?)?;
+    }
+
+    let refs = References { is_patched: true, ..current.refs().clone() };
     let hash = digest(format!("{}{id}", current.version()).as_bytes());
     let version = chains::with_hash(current.version(), &hash);
-    Ok(Some(Encoded::with_version(Any { type_url, value }, version, current.refs().clone())))
+    Ok(Some(Encoded::with_version(Any { type_url, value }, version, refs)))
 }
 
 /// What the conditions of a patch are compared with.
@@ -242,13 +251,17 @@ fn added(id: &PatchId, patch: &Patch) -> Option<(Arc<str>, Arc<Encoded>)> {
     };
     Some((
         json["name"].as_str()?.into(),
-        Encoded::with_version(any, id.to_string(), References::default()),
+        Encoded::with_version(
+            any,
+            id.to_string(),
+            References { is_patched: true, ..References::default() },
+        ),
     ))
 }
 
 /// Applies a sidecar's patches to its configuration, and reports those that are skipped.
 pub(crate) fn apply(
-    quotas: &Quotas,
+    world: &World,
     proxy: &Proxy,
     plan: &mut ProxyPlan,
     config: &mut Config,
@@ -265,6 +278,14 @@ pub(crate) fn apply(
     let mut originals = HashMap::new();
     for (index, (id, patch)) in cache.ids.iter().zip(patches).enumerate() {
         let Some((name, resource)) = added(id, patch) else { continue };
+        if let PatchChange::Value(json) = &patch.change
+            && let Err(error) = hashing::check(json)
+        {
+            let message = format!("the cluster {name} is not added: {error}");
+            plan.report(Problem::skipped(&policy_key(proxy.key.mesh(), &patch.policy), message));
+            continue;
+        }
+
         let key = (resource_type(patch), name.clone());
         let resources = config.resources_mut(key.0);
         let replaced = resources.get(&name).map_or("", |replaced| replaced.version());
@@ -287,42 +308,46 @@ pub(crate) fn apply(
     }
 
     let mesh = proxy.key.mesh();
-    let quota = quotas.limit(QuotaScope::Mesh, mesh, Metric::Patches).unwrap_or(u64::MAX);
+    let quota = world.quotas().limit(QuotaScope::Mesh, mesh, Metric::Patches).unwrap_or(u64::MAX);
     let mut budget = ProxyBudget::new(quota, patches);
     let mut over_quota = BTreeSet::new();
 
     let subjects = subjects(plan);
     let none = Subject::default();
-    for kind in [ResourceType::Cluster, ResourceType::Listener, ResourceType::Route] {
-        config.resources_mut(kind).retain(|name, resource| {
-            let key = (kind, name.clone());
-            let (subject, first) = (subjects.get(&key).unwrap_or(&none), since.get(&key));
-            let selected = (0..patches.len()).filter(|index| {
-                Some(index) > first
-                    && resource_type(&patches[*index]) == kind
-                    && subject.is_selected(name, &patches[*index])
-            });
-            let mut selected: Vec<_> = selected.collect();
-            for index in selected.extract_if(.., |index| !budget.allows(&patches[*index])) {
-                over_quota.insert(&patches[index].policy);
-            }
-            if selected.is_empty() || resource.refs().is_placeholder {
-                return true;
-            }
-
-            let original = originals.remove(&key).unwrap_or_else(|| resource.version().to_owned());
-            let is_skipped = |index: &mut usize| {
-                proxy.patches.skips(&cache.ids, &key, &original, &cache.ids[*index])
-            };
-            let skipped =
-                selected.extract_if(.., is_skipped).map(|index| cache.ids[index].clone()).collect();
-
-            let outcome = cache.get_or_apply(resource, patches, selected, budget.share());
-            budget.charge(&outcome.budgets);
-            patched.push(Patched { key, original, skipped, outcome: outcome.clone() });
-            outcome.resource.clone().map(|new| *resource = new).is_some()
+    PatchOrder::new(world, proxy, plan, config).run(|key| {
+        let (kind, name) = key.clone();
+        let resources = config.resources_mut(kind);
+        let resource = &resources[&name];
+        let (subject, first) = (subjects.get(&key).unwrap_or(&none), since.get(&key));
+        let selected = (0..patches.len()).filter(|index| {
+            Some(index) > first
+                && resource_type(&patches[*index]) == kind
+                && subject.is_selected(&name, &patches[*index])
         });
-    }
+        let mut selected: Vec<_> = selected.collect();
+        for index in selected.extract_if(.., |index| !budget.allows(&patches[*index])) {
+            over_quota.insert(&patches[index].policy);
+        }
+        if selected.is_empty() || resource.refs().is_placeholder {
+            return 0;
+        }
+
+        let original = originals.remove(&key).unwrap_or_else(|| resource.version().to_owned());
+        let is_skipped = |index: &mut usize| {
+            proxy.patches.skips(&cache.ids, &key, &original, &cache.ids[*index])
+        };
+        let skipped =
+            selected.extract_if(.., is_skipped).map(|index| cache.ids[index].clone()).collect();
+
+        let outcome = cache.get_or_apply(resource, patches, selected, budget.share());
+        budget.charge(&outcome.budgets);
+        patched.push(Patched { key, original, skipped, outcome: outcome.clone() });
+        match &outcome.resource {
+            Some(changed) => resources.insert(name, changed.clone()),
+            None => resources.remove(&name),
+        };
+        outcome.budgets.values().map(Budget::spent).sum()
+    });
 
     for policy in over_quota {
         let message = format!(

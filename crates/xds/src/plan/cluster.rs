@@ -35,7 +35,7 @@ const TIMER_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct ClusterPlan {
     pub(crate) name: Arc<str>,
     pub(crate) stat_name: String,
-    /// At an egress, the mesh that its connections are charged to.
+    /// At an ingress or an egress, the mesh that its connections are charged to.
     pub(crate) mesh: Option<Arc<str>>,
     pub(crate) discovery: Discovery,
     /// The source address of connections, if it matters.

@@ -20,7 +20,7 @@ const EXPANSION: u64 = 32;
 /// Each route and cluster has the settings as a message and as an object.
 const COPY_EXPANSION: u64 = 2;
 const ROUTE_BYTES: u64 = 4 << 10;
-const ENDPOINT_BYTES: u64 = 2 << 10;
+pub(super) const ENDPOINT_BYTES: u64 = 2 << 10;
 /// Lets a namespace have 1,024. One with an open mTLS connection takes five times as much.
 const CHECKED_ENDPOINT_BYTES: u64 = 8 << 10;
 /// A header that a route sets or removes, a backend or a mirror. Each match of a rule repeats them.

@@ -64,7 +64,7 @@ const EXPANSION: u64 = 8;
 /// What each byte that a mesh adds to the listener is charged as. Envoy reads all of it at each change.
 const LISTENER_WEIGHT: u64 = 64;
 /// The filter chains of all meshes: half of the agent's largest message.
-const MAX_LISTENER_BYTES: u64 = 32 << 20;
+pub(super) const MAX_LISTENER_BYTES: u64 = 32 << 20;
 
 /// The matchers of one mesh that are checked at handshakes. Envoy takes up to two seconds to compile that many.
 const MAX_HANDSHAKE_MATCHERS: usize = 8192;

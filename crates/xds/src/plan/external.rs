@@ -96,7 +96,9 @@ impl ClusterPlan {
         }
         let priorities: BTreeSet<_> = servers.iter().map(|server| server.priority).collect();
         for server in &mut servers {
-            server.priority = priorities.range(..server.priority).map(|_| 1).sum();
+            // An earlier version has stored any number of priorities.
+            let rank: u32 = priorities.range(..server.priority).map(|_| 1).sum();
+            server.priority = rank.min(ExternalEndpoint::MAX_PRIORITIES - 1);
         }
         let protocol =
             externals.iter().map(|external| external.protocol).min().unwrap_or(Protocol::Tcp);

@@ -98,8 +98,8 @@ pub(crate) struct ProxyPlan {
     reported: BTreeSet<(Key, Impact)>,
     /// The addresses that an ingress or an egress does not forward to, because the traffic would come back.
     pub(crate) loop_addresses: Vec<Address>,
-    /// Two services claim the same SNI at an ingress.
-    pub(crate) has_conflict: bool,
+    /// Whether an ingress omits a route, because it does not fit or another service has its SNI.
+    pub(crate) omits_routes: bool,
     /// Whether producer policies were skipped because of a quota.
     pub(crate) exceeds_quota: bool,
     /// The clusters of the external services that are omitted because Envoy has rejected them.

@@ -146,7 +146,12 @@ pub(super) fn overtaking_clusters(session: &Session) -> Vec<NamedResource> {
             return !clusters.was_sent(name, cluster);
         }
         // The client has yet to drop the endpoints of a cluster that was just removed.
-        if session.subscription(ResourceType::Endpoints).wants(name) {
+        let endpoints = session.subscription(ResourceType::Endpoints);
+        if endpoints.wants(name) {
+            return false;
+        }
+        // A rejection would be withheld too. Only a request for its endpoints shows that the client has a cluster.
+        if cluster.refs().is_patched && !endpoints.table().is_desired(name) {
             return false;
         }
         // Routes wait until a new cluster is warm, which only the acknowledgment shows if it has a health check.

@@ -774,6 +774,17 @@ fn new_inbound_overtakes_a_health_check() {
 }
 
 #[test]
+fn listener_waits_for_the_acknowledgment_of_a_new_patched_cluster() {
+    let mut session = listening(with_health_checks("slow"));
+    let mut next = with_health_checks("slow");
+    let refs = References { is_patched: true, ..References::default() };
+    next.clusters.insert("partner".into(), Encoded::new(Cluster::default(), refs));
+    next.listeners.extend(config("", "outbound>partner", "").listeners);
+
+    assert_eq!(session.on_config(next, at_version(2)), []);
+}
+
+#[test]
 fn partial_change_can_make_a_cluster_static() {
     let mut first = config("pay@eds", "listener", "");
     first.clusters.extend(with_health_checks("slow").clusters);

@@ -45,8 +45,8 @@ pub(super) struct ExternalCache {
     permissions: PermissionCache,
     /// Whether each Secret has the key of a CA.
     ca_keys: HashMap<String, bool>,
-    /// Whether each CA bundle is valid.
-    bundles: HashMap<Pem, bool>,
+    /// The certificates of each CA bundle, or `None` if it has anything else.
+    bundles: HashMap<Pem, Option<Pem>>,
 }
 
 impl Default for ExternalCache {
@@ -268,7 +268,7 @@ impl MeshWorld {
         let is_ca_key = |name: &str| {
             *ca_keys.borrow_mut().entry(name.to_owned()).or_insert_with(|| self.is_ca_key(name))
         };
-        let tls = tls.load(|source| match source {
+        let mut tls = tls.load(|source| match source {
             Source::Inline(pem) => Ok(pem.clone()),
             Source::Secret(name) if is_internal_secret(&Key::new(Kind::Secret, mesh, name)) => {
                 Err(format!("the Secret {name} belongs to the control plane"))
@@ -282,23 +282,42 @@ impl MeshWorld {
                 .cloned()
                 .ok_or_else(|| format!("the Secret {name} does not exist")),
         })?;
-        // Envoy also parses the other sections of a bundle.
-        let sections = |Pem(pem): &Pem| String::from_utf8_lossy(pem).matches("-----BEGIN").count();
-        let is_bundle = |ca: &Pem| certificates(ca).is_some_and(|all| all.len() == sections(ca));
-        if let Some(ca) = &tls.ca
-            && !*cache.bundles.entry(ca.clone()).or_insert_with_key(is_bundle)
-        {
-            return Err("caCert is not a list of certificates in PEM".to_owned());
+
+        if let Some(ca) = &mut tls.ca {
+            let bundle = cache.bundles.entry(ca.clone()).or_insert_with_key(ca_bundle);
+            *ca = bundle.clone().ok_or("caCert is not a list of certificates in PEM")?;
         }
-        if let Some([chain, key]) = &tls.client {
-            let chain = certificates(chain).ok_or("clientCert is not a certificate in PEM")?;
+        if let Some([chain, key]) = &mut tls.client {
+            let certificates =
+                certificates(chain).ok_or("clientCert is not a certificate in PEM")?;
+            *chain = encode_certificates(&certificates);
+
             let key = PrivateKeyDer::from_pem_slice(&key.0)
                 .map_err(|_| "clientKey is not a private key in PEM")?;
-            CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
+            CertifiedKey::from_der(certificates, key, &rustls::crypto::ring::default_provider())
                 .map_err(|_| "clientKey does not belong to clientCert, or is too weak")?;
         }
         Ok(tls)
     }
+}
+
+/// Returns the certificates of a bundle, unless it has sections of another type.
+fn ca_bundle(bundle: &Pem) -> Option<Pem> {
+    let certificates = certificates(bundle)?;
+    let sections = String::from_utf8_lossy(&bundle.0).matches("-----BEGIN").count();
+    (certificates.len() == sections).then(|| encode_certificates(&certificates))
+}
+
+/// Encodes certificates without the rest of their source, such as a key. Envoy does not redact them in a config dump,
+/// which users without access to Secrets can read.
+fn encode_certificates(certificates: &[CertificateDer<'_>]) -> Pem {
+    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    let mut text = String::new();
+    for certificate in certificates {
+        let section = pem::Pem::new("CERTIFICATE", certificate.to_vec());
+        text += &pem::encode_config(&section, config);
+    }
+    Pem(text.into_bytes().into())
 }
 
 fn certificates(Pem(pem): &Pem) -> Option<Vec<CertificateDer<'static>>> {

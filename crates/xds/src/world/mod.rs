@@ -20,6 +20,7 @@ mod generated;
 mod hostnames;
 mod members;
 mod mesh;
+mod owner;
 mod permissions;
 mod refresh;
 mod scope;
@@ -49,8 +50,9 @@ pub(crate) use catalog::lookup_key;
 pub(crate) use egress::RouteBudget;
 pub(crate) use external::External;
 pub(crate) use mesh::MeshWorld;
+pub(crate) use owner::ServiceOwner;
 pub(crate) use service::{Instance, MeshSettings, Service, ServiceFacts, includes};
-pub(crate) use sni_routes::{Fallback, SniRoute};
+pub(crate) use sni_routes::{Demand, Fallback, SniRoute};
 pub(crate) use subset::{Endpoint, Endpoints, Preference, Subset, remote_endpoints};
 
 use crate::plan::PlanCache;

@@ -193,6 +193,12 @@ impl Members {
         self.sets.iter().map(|(tags, count)| (tags, count.health()))
     }
 
+    /// Returns an estimate of the endpoints in all SNI routes, which is a power of two. Each tag has a route.
+    fn route_size_class(&self) -> usize {
+        let endpoints = self.sets.iter().map(|(tags, count)| tags.len() * count.total as usize);
+        endpoints.sum::<usize>().next_power_of_two()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.instances.is_empty() && self.remotes.is_empty()
     }
@@ -230,7 +236,7 @@ pub(crate) struct ServiceDiff {
     pub(crate) any: bool,
     /// Whether client configuration other than endpoints changed.
     pub(crate) for_clients: bool,
-    /// Whether the set of SNI routes changed.
+    /// Whether the set of SNI routes changed, or their size class.
     pub(crate) sni_routes: bool,
 }
 
@@ -247,7 +253,8 @@ impl ServiceDiff {
             || before.hosts != after.hosts;
         let sni_routes = before.settings != after.settings
             || !before.subsets.keys().eq(after.subsets.keys())
-            || !before.members.readiness().eq(after.members.readiness());
+            || !before.members.readiness().eq(after.members.readiness())
+            || before.members.route_size_class() != after.members.route_size_class();
         Self {
             any: for_clients
                 || sni_routes

@@ -32,7 +32,17 @@ pub(crate) struct SniRoute {
     pub(crate) name: Arc<str>,
     pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) fallback: Option<Fallback>,
+    pub(crate) demand: Demand,
     pub(crate) problems: Vec<Problem>,
+}
+
+/// How likely other zones are to use a route, from most to least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Demand {
+    WholeService,
+    SelectedByPolicy,
+    /// Only a Dataplane's outbound, or a policy that this zone does not have, can select it.
+    Unknown,
 }
 
 /// The SNIs that a route accepts unless they have their own route.
@@ -69,7 +79,15 @@ impl SniRoute {
     ) -> Self {
         let name =
             format!("{}:{}", service.settings.mesh, names::cluster(&service.name, tags)).into();
+        let demand = if tags.is_empty() {
+            Demand::WholeService
+        } else if service.shares_subset(tags) {
+            Demand::SelectedByPolicy
+        } else {
+            Demand::Unknown
+        };
         Self {
+            demand,
             sni: endpoints.name.clone(),
             name,
             endpoints: Arc::new(endpoints),
@@ -83,10 +101,19 @@ impl SniRoute {
 pub(super) fn sni_routes(service: &Service) -> Arc<[Arc<SniRoute>]> {
     let full: Vec<_> = service.members.sets.keys().map(|tags| &**tags).collect();
 
+    // Another zone's ingress has the same routes, and could forward a connection back here without end.
+    let mut other_ingresses = BTreeSet::new();
+    for remote in service.remotes() {
+        other_ingresses.extend(remote.addresses.iter().map(|ip| (ip.to_canonical(), remote.port)));
+    }
+
     // Instances share their tags, so each subset is compared only once with each set.
     let mut by_set = BTreeMap::<*const Tags, Vec<_>>::new();
-    for (id, instance) in service.members.instances.iter().filter(|(_, instance)| instance.ready) {
-        by_set.entry(Arc::as_ptr(&instance.tags)).or_default().push((id, instance));
+    for (id, instance) in &service.members.instances {
+        let address = (instance.address.to_canonical(), instance.port);
+        if instance.ready && !other_ingresses.contains(&address) {
+            by_set.entry(Arc::as_ptr(&instance.tags)).or_default().push((id, instance));
+        }
     }
     let groups = Vec::from_iter(full.iter().map(|tags| by_set.get(&std::ptr::from_ref(*tags))));
 

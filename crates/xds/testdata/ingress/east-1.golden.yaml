@@ -15,6 +15,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,team=a,version=v2}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -51,6 +54,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -87,6 +93,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{kuma.io/protocol=http,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -123,6 +132,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{kuma.io/zone=east,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -159,6 +171,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{mesh=default,team=a,version=v2}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -195,6 +210,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{mesh=default,team=a}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -231,6 +249,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{mesh=default,version=v1}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -267,6 +288,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{mesh=default,version=v2}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -303,6 +327,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -339,6 +366,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: db{kuma.io/protocol=tcp,kuma.io/zone=east,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -375,6 +405,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: db{kuma.io/protocol=tcp,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -411,6 +444,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: db{kuma.io/zone=east,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -447,6 +483,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: db{mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true

@@ -118,15 +118,12 @@ listeners:
                 textFormatSource:
                   inlineString: |
                     [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+          codecType: HTTP1
           commonHttpProtocolOptions:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
             maxStreamDuration: 30s
           forwardClientCertDetails: SANITIZE_SET
-          http2ProtocolOptions:
-            initialConnectionWindowSize: 65535
-            initialStreamWindowSize: 65535
-            maxConcurrentStreams: 8
           httpFilters:
           - name: envoy.filters.http.rbac
             typedConfig:
@@ -216,8 +213,7 @@ listeners:
           setCurrentClientCertDetails:
             uri: true
           statPrefix: localhost_9990
-          streamFlushTimeout: 30s
-          streamIdleTimeout: 30s
+          streamIdleTimeout: 0s
           upgradeConfigs:
           - upgradeType: websocket
           - upgradeType: tcp

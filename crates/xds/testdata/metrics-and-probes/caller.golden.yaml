@@ -173,14 +173,11 @@ listeners:
                 textFormatSource:
                   inlineString: |
                     [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+          codecType: HTTP1
           commonHttpProtocolOptions:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
             maxStreamDuration: 30s
-          http2ProtocolOptions:
-            initialConnectionWindowSize: 65535
-            initialStreamWindowSize: 65535
-            maxConcurrentStreams: 8
           httpFilters:
           - disabled: true
             name: envoy.filters.http.local_ratelimit
@@ -264,8 +261,7 @@ listeners:
           requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: localhost_9990
-          streamFlushTimeout: 30s
-          streamIdleTimeout: 30s
+          streamIdleTimeout: 0s
           upgradeConfigs:
           - upgradeType: websocket
           - upgradeType: tcp

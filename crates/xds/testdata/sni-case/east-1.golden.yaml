@@ -1,9 +1,9 @@
 problems:
 - "Mesh default: service \"api\" has tags that differ only in case, which other zones cannot distinguish (api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1})"
-- "Mesh default: default:api|f4c4383285eb46ad6021403ac29e6862 is not exposed to other zones: its SNI differs only in case from the SNI of default:API|f4c4383285eb46ad6021403ac29e6862"
-- "Mesh default: default:api|ee4984f4b622f78e0fd9b32028eef272 is not exposed to other zones: its SNI differs only in case from the SNI of default:API|ee4984f4b622f78e0fd9b32028eef272"
+- "Mesh default: default:api|f4c4383285eb46ad6021403ac29e6862 is not exposed to other zones: default:API|f4c4383285eb46ad6021403ac29e6862 has the same SNI, if case is ignored"
+- "Mesh default: default:api|ee4984f4b622f78e0fd9b32028eef272 is not exposed to other zones: default:API|ee4984f4b622f78e0fd9b32028eef272 has the same SNI, if case is ignored"
 - "Mesh default: service \"api\" has tags that differ only in case, which other zones cannot distinguish (api{mesh=default,version=v1})"
-- "Mesh default: default:api is not exposed to other zones: its SNI differs only in case from the SNI of default:API"
+- "Mesh default: default:api is not exposed to other zones: default:API has the same SNI, if case is ignored"
 clusters:
   "api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1}":
     altStatName: default_api_5e2487c235f0a12305d09e06ad19e9dc
@@ -21,6 +21,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -57,6 +60,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -93,6 +99,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{kuma.io/protocol=http,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -129,6 +138,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{kuma.io/zone=east,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -165,6 +177,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{mesh=default,version=v1}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -201,6 +216,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true

@@ -17,6 +17,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{kuma.io/protocol=http,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -53,6 +56,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{kuma.io/zone=east,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -89,6 +95,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: >-
       api{mesh=default,t0=xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx}
     outlierDetection:
@@ -126,6 +135,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: >-
       api{mesh=default,t1=xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx}
     outlierDetection:
@@ -163,6 +175,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: >-
       api{mesh=default,t2=xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx}
     outlierDetection:
@@ -200,6 +215,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: >-
       api{mesh=default,t3=xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx}
     outlierDetection:
@@ -237,6 +255,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -273,6 +294,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: web{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -309,6 +333,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: web{kuma.io/protocol=http,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -345,6 +372,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: web{kuma.io/zone=east,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -381,6 +411,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: web{mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true

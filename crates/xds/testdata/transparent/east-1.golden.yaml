@@ -17,6 +17,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: a601e0c00295a9fbe.backend.8080.default.ms
     outlierDetection:
       alwaysEjectOneHost: true
@@ -53,6 +56,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: a640d66c467bd061c.any.8080.default.mzms
     outlierDetection:
       alwaysEjectOneHost: true
@@ -89,6 +95,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{kuma.io/zone=east,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -125,6 +134,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: api{mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -161,6 +173,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: db{kuma.io/zone=east,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -197,6 +212,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: db{mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -233,6 +251,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: web{kuma.io/zone=east,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
@@ -269,6 +290,9 @@ clusters:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
+    metadata:
+      filterMetadata:
+        higuma.mesh/default: {}
     name: web{mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true

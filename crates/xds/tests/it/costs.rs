@@ -218,6 +218,52 @@ fn ingress_does_not_compare_all_tag_sets_with_each_other() {
     assert!(steps(1000) < 5 * steps(250));
 }
 
+/// Returns a Dataplane of `evil` with 64 inbounds, each of which has the tags that `tags` returns for its port.
+fn pod_with_inbounds(number: usize, tags: impl Fn(usize) -> Vec<(String, String)>) -> Value {
+    let mut inbounds = Vec::new();
+    for port in 1..=64 {
+        let mut tags = serde_json::Map::from_iter(
+            tags(port).into_iter().map(|(key, value)| (key, value.into())),
+        );
+        tags.insert("kuma.io/service".to_owned(), SERVICE.into());
+        inbounds.push(json!({"port": port, "servicePort": 8000, "tags": tags}));
+    }
+
+    let mut pod = pod(2 + number);
+    pod["networking"]["inbound"] = inbounds.into();
+    pod
+}
+
+#[test]
+fn owner_of_many_tags_loses_only_its_own_subsets_at_the_ingress() {
+    let many_sets = (0..100).map(|number| {
+        pod_with_inbounds(number, |port| {
+            Vec::from(["a", "b", "c"].map(|key| (key.to_owned(), format!("{number}-{port:0>40}"))))
+        })
+    });
+    let many_endpoints = (0..50).map(|number| {
+        pod_with_inbounds(number, |_| {
+            Vec::from_iter((0..150).map(|key| (format!("k{key}"), "v".to_owned())))
+        })
+    });
+
+    for pods in [Vec::from_iter(many_sets), Vec::from_iter(many_endpoints)] {
+        let configured = configure_zone_proxy(Kind::ZoneIngress, pods);
+        assert_eq!(skipped(&configured), ["default"]);
+
+        let clusters = &configured.config.clusters;
+        assert!(clusters.len() < 20_000);
+        assert!(clusters.contains_key("api_evil_svc_80{mesh=default}"));
+        assert!(clusters.contains_key("web{kuma.io/protocol=http,mesh=default}"));
+
+        let bytes = |kind| {
+            configured.config.resources(kind).values().map(|it| it.any().value.len()).sum::<usize>()
+        };
+        assert!(bytes(ResourceType::Listener) < 16 << 20);
+        assert!(bytes(ResourceType::Endpoints) < 8 << 20);
+    }
+}
+
 #[test]
 fn omitted_host_names_are_reported() {
     let skipped = |pods: usize| {
@@ -940,6 +986,56 @@ fn search_for_invalid_patches_never_removes_a_valid_one() {
 }
 
 #[test]
+fn envoy_gets_no_hash_table_that_it_cannot_create() {
+    let ring = json!({"type": "RingHash", "ringHash": {"minRingSize": 16, "maxRingSize": 100}});
+    let small_ring =
+        producer_policy("MeshLoadBalancingStrategy", "ring", json!({"loadBalancer": ring}));
+    let large_ring = cluster_patch("patch", "ringHashLbConfig: {minimumRingSize: 4096}");
+    assert_eq!(skipped(&configure([large_ring.clone()])), [""; 0]);
+    assert_eq!(skipped(&configure([large_ring, small_ring])), ["patch"]);
+
+    for (operation, name) in [("Patch", ""), ("Add", "name: added, ")] {
+        for (size, expected) in [(101, &[][..]), (121, &["patch"])] {
+            let value =
+                format!("{{{name}lb_policy: MAGLEV, maglev_lb_config: {{table_size: {size}}}}}");
+            let mut patch = cluster_patch("patch", &value);
+            patch["spec"]["default"]["appendModifications"][0]["cluster"]["operation"] =
+                operation.into();
+            assert_eq!(skipped(&configure([patch])), expected, "{operation}");
+        }
+    }
+}
+
+#[test]
+fn namespace_uses_up_the_patches_of_only_its_own_services() {
+    let mut client = pod(1);
+    client["name"] = "web".into();
+    let mut services = Vec::from_iter((0..90).map(|number| format!("a{number}_evil_svc_80")));
+    services.push("pay_shop_svc_80".to_owned());
+
+    let mut documents = Vec::new();
+    let mut outbounds = Vec::new();
+    for (index, service) in services.iter().enumerate() {
+        let mut server = pod(2 + index);
+        server["networking"]["inbound"][0]["tags"]["kuma.io/service"] = json!(service);
+        documents.push(server);
+        outbounds.push(json!({"port": 9000 + index, "tags": {"kuma.io/service": service}}));
+    }
+    client["networking"]["outbound"] = outbounds.into();
+
+    let large = json!({"cluster": {"operation": "Patch", "value": format!("altStatName: {}", "a".repeat(30_000))}});
+    let patch = json!({"default": {"appendModifications": vec![large; 10]}});
+    documents.extend([client, policy("MeshProxyPatch", "large", patch)]);
+
+    let configured = configure(documents);
+    assert_eq!(skipped(&configured), ["large"]);
+    assert!(configured.config.clusters.contains_key("pay_shop_svc_80"));
+    for (name, cluster) in &configured.config.clusters {
+        assert!(cluster.any().value.len() > 30_000 || name.contains("evil"), "{name}");
+    }
+}
+
+#[test]
 fn search_ends_with_too_many_invalid_patches_to_guess() {
     let (sidecar, configured) = load_among_invalid_patches("valid", 12);
     assert_eq!(skipped(&configured).len(), 12);
@@ -1216,8 +1312,33 @@ fn repeated_ciphers_add_nothing_to_an_egress() {
 }
 
 #[test]
-fn ingress_does_not_forward_to_itself() {
-    let config = configure_zone_proxy(Kind::ZoneIngress, [pod(1)]).config;
+fn cluster_has_no_more_priorities_than_envoy_accepts() {
+    let endpoints =
+        (1..=200).map(|port| json!({"address": "192.0.2.1", "port": port, "priority": port}));
+    let spec = json!({"match": {"port": 80}, "endpoints": Value::from_iter(endpoints)});
+    let stored = policy("MeshExternalService", "partner", spec);
+
+    let document = higuma_model::Document::parse(stored.clone()).unwrap();
+    let rejection = higuma_model::check(&document, false).unwrap_err();
+    assert!(format!("{rejection:?}").contains("129 distinct priorities"));
+
+    let config = configure_zone_proxy(Kind::ZoneEgress, [stored]).config;
+    let cluster = config.clusters.values().next().unwrap();
+    let localities =
+        Cluster::decode(&*cluster.any().value).unwrap().load_assignment.unwrap().endpoints;
+    assert_eq!(localities.iter().map(|locality| locality.priority).max(), Some(128));
+}
+
+#[test]
+fn ingress_forwards_to_no_ingress() {
+    let other = json!({
+        "type": "ZoneIngress",
+        "name": "north-1",
+        "zone": "north",
+        "networking": {"address": "10.2.0.1", "port": 1, "advertisedAddress": "10.1.0.3", "advertisedPort": 80},
+        "availableServices": [{"mesh": "default", "instances": 1, "tags": {"kuma.io/service": SERVICE}}],
+    });
+    let config = configure_zone_proxy(Kind::ZoneIngress, [pod(1), pod(2), other]).config;
     let forwards_to = |address: &str| {
         config
             .endpoints
@@ -1226,6 +1347,7 @@ fn ingress_does_not_forward_to_itself() {
     };
     assert!(forwards_to("10.1.0.1"));
     assert!(!forwards_to("10.1.0.2"));
+    assert!(!forwards_to("10.1.0.3"));
 }
 
 #[test]

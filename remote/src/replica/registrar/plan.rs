@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use super::input::{Dependencies, Input};
 use super::presence::format_stream_id;
+use super::rates::ChangeRates;
 use crate::leader::services::UnusedServices;
 use crate::leader::vips::{AllocationInputs, UnclaimedNames};
 use crate::replica::connected::{ConnectedProxy, ProxyTable};
@@ -55,6 +56,7 @@ pub(crate) struct PlannerState {
     pub(super) claimed: BTreeMap<Key, u64>,
     /// Number of tag sets not advertised to other zones.
     pub(super) omitted_tag_sets: usize,
+    rates: ChangeRates,
 }
 
 #[derive(Debug)]
@@ -258,7 +260,25 @@ fn without_growth(document: Document, stored: &Resource) -> Vec<Document> {
 }
 
 impl Planner<'_> {
+    /// Stores a proxy, unless its owner has to wait.
     fn register(&mut self, key: &Key, proxy: &ConnectedProxy) {
+        let delay = self.state.rates.delay(&proxy.verified);
+        if !delay.is_zero() {
+            tracing::debug!(proxy = %key, ?delay, "delaying a proxy whose owner exceeds its rate of changes");
+            self.replan_at(key, self.context.now + delay);
+            return;
+        }
+
+        let earlier = self.plan.operations.len();
+        self.register_now(key, proxy);
+        self.state.rates.charge(
+            self.context.quotas,
+            &proxy.verified,
+            &self.plan.operations[earlier..],
+        );
+    }
+
+    fn register_now(&mut self, key: &Key, proxy: &ConnectedProxy) {
         let snapshot = &self.snapshot.subset(&[key, &Key::mesh_resource(key.mesh())]);
         let (role, now) = (self.role, self.context.time);
         let id = RequestId { at: now, random: 0 };

@@ -48,6 +48,24 @@ async fn busy_mesh_loses_only_its_own_changes() {
 }
 
 #[tokio::test]
+async fn many_busy_meshes_compact_no_other_mesh() {
+    let mut fixture = Fixture::new(64);
+    fixture.apply(&Step::Put(1, 0, 0));
+    for value in 0..4 {
+        for mesh in 0..16 {
+            fixture.apply(&Step::Tenant { mesh, value });
+        }
+    }
+    assert_complete_above(&fixture, 1, 0).await;
+
+    let limits = RetentionLimits { age: std::time::Duration::MAX, bytes: 2 << 20 };
+    assert!(fixture.history.compaction_target(limits, Timestamp(0)).await.is_some());
+    let for_compaction = fixture.history.trim(limits).await;
+    assert_eq!(fixture.history.compaction_target(for_compaction, Timestamp(0)).await, None);
+    assert_complete_above(&fixture, 1, 0).await;
+}
+
+#[tokio::test]
 async fn writes_that_outrun_a_trim_compact_no_other_mesh() {
     let mut fixture = Fixture::new(64);
     let limits = RetentionLimits { age: std::time::Duration::MAX, bytes: 2 << 20 };

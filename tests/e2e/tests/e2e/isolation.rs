@@ -3,8 +3,10 @@
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use higuma_e2e::*;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -113,6 +115,41 @@ async fn role_is_limited_by_capabilities_and_quotas() -> Result<()> {
     wait_finding(&lab, "of its policies quota").await?;
     lab.apply(DENY_ALL).await?;
     wait_status(&lab, "api", 403).await?;
+
+    // The mistake keeps ann's rights in effect, which must not go unnoticed.
+    lab.write("roles.yaml", "bindings: [{users: [bob], meshes: [], types: ['*'], access: read}]")?;
+    wait_finding(&lab, "until then the previous roles apply").await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn config_dump_has_no_key_from_the_secret_of_a_certificate() -> Result<()> {
+    let lab = Lab::loopback(one_zone()).await?;
+    let key = rcgen::KeyPair::generate()?;
+    let certificate =
+        rcgen::CertificateParams::new(["client".to_owned()])?.self_signed(&key)?.pem();
+    let data = BASE64_STANDARD.encode(format!("{certificate}{}", key.serialize_pem()));
+    lab.apply(&json!({"type": "Secret", "name": "both", "data": data}).to_string()).await?;
+
+    let mut service: Value = partner("192.0.2.1:443", "http").parse()?;
+    service["networking"]["tls"] = json!({
+        "enabled": true,
+        "caCert": {"inlineString": format!("# password: hunter2\n{certificate}")},
+        "clientCert": {"secret": "both"},
+        "clientKey": {"secret": "both"},
+    });
+    lab.apply(&service.to_string()).await?;
+
+    let dump = lab.cli("inspect dataplane web --type config-dump").ok().await?.stdout;
+    let mut certificates = 0;
+    for text in dump.split('"') {
+        let Ok(bytes) = BASE64_STANDARD.decode(text) else { continue };
+        let decoded = String::from_utf8_lossy(&bytes);
+        certificates += usize::from(decoded.contains(certificate.trim()));
+        assert_omits(&decoded, "PRIVATE KEY");
+        assert_omits(&decoded, "hunter2");
+    }
+    assert!(certificates >= 2, "{dump}");
     lab.finish()
 }
 
@@ -127,6 +164,14 @@ async fn host_refuses_files_code_and_names_of_local_addresses() -> Result<()> {
         let dump = lab.envoy_admin(node)?.get("/config_dump").await?.body;
         assert_eq!(dump.contains("65001"), is_patched, "{node}");
     }
+
+    // Newer ones push it out of the zone's report.
+    let others =
+        Vec::from_iter((0..70).map(|number| PATCH.replace("buffers", &format!("other-{number}"))));
+    lab.write("others.yaml", &others.join("---"))?;
+    lab.cli("apply -f others.yaml --yes --wait --timeout 100s").exits(5).await?;
+    apply(&lab, PATCH, WAIT).fails(5, "along with too many others").await?;
+    lab.cli("delete -f others.yaml --yes").ok().await?;
 
     let policy = file_log(&log.to_string_lossy());
     apply(&lab, &policy, WAIT).fails(5, "add files to the proxy's --capabilities").await?;
@@ -148,6 +193,8 @@ async fn host_refuses_files_code_and_names_of_local_addresses() -> Result<()> {
     lab.wait_for_log("web-dp", &format!("resolves to the local address {}", application.ip()))
         .await?;
     wait_status(&lab, "partner", 503).await?;
+    let diagnosis = lab.cli("diagnose web partner").exits(1).await?;
+    diagnosis.assert_stdout("add local-addresses to --capabilities");
 
     // An administrator can name it openly, in a zone that runs on one host.
     lab.apply(&partner(&application.to_string(), "http")).await?;
@@ -200,6 +247,46 @@ spec:
     lab.apply(ring).await?.assert_stderr("--quota mesh/default.proxy-memory=LIMIT");
     let clusters = lab.envoy_admin("egress-east")?.get("/config_dump").await?.body;
     assert_omits(&clusters, "8000000");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn service_cannot_exhaust_the_ingress() -> Result<()> {
+    let quota = Settings::new().flag("--quota", "mesh.proxy-memory=2MiB");
+    let topology = Topology::new()
+        .globals(1)
+        .zone("east", 1)
+        .zone("west", 1)
+        .ingress("west")
+        .workload("east", Workload::new("web").upstream("api"))
+        .workload("west", Workload::new("api"))
+        .manifests(&[MTLS_MESH, ALLOW_ALL])
+        .configure("remote-west", quota);
+    let lab = Lab::loopback(topology).await?;
+    let load = Load::start(&lab, &[("web", "api")])?;
+
+    let inbounds = (1..=100).map(|port| {
+        let tags = json!({"kuma.io/service": "a-large", "id": format!("id-{port}")});
+        json!({"port": port, "servicePort": 8080, "tags": tags})
+    });
+    let networking = json!({"address": "192.0.2.1", "inbound": Value::from_iter(inbounds)});
+    let large = json!({"type": "Dataplane", "name": "large", "networking": networking});
+    lab.cli_at("west", "apply --yes -f -").stdin(&large.to_string()).ok().await?;
+
+    wait_finding(&lab, "the ingress omits subsets of a-large").await?;
+    let admin = lab.envoy_admin("ingress-west")?;
+    eventually("the ingress has only some subsets", || async {
+        let clusters = admin.get("/clusters").await?.body;
+        ensure!(clusters.contains("a-large{mesh=default}"), "the service is missing");
+        ensure!(clusters.matches("::added_via_api::true").count() < 100, "it has all subsets");
+        Ok(())
+    })
+    .await?;
+    load.wait_for("web", "api", 100).await?;
+    load.finish().await?;
+
+    lab.cli_at("west", "delete dataplane large --yes").ok().await?;
+    wait_finding(&lab, "no zone skips a resource").await?;
     lab.finish()
 }
 
@@ -337,13 +424,17 @@ async fn revocation_closes_open_connections() -> Result<()> {
     wait_status(&lab, "partner", 200).await?;
     lab.cli("token rotate-key --dataplanes-of default").ok().await?;
     lab.cli("token delete-key 1 --dataplanes-of default").ok().await?;
-    eventually("a wait warns about the proxy", || async {
-        let output = apply(&lab, ALLOW_ALL, "--yes --wait --timeout 1s").ok().await?;
-        ensure!(output.stderr.contains("rejects proxy web"), "{output}");
+    eventually("a wait fails because of the proxy", || async {
+        let output = apply(&lab, ALLOW_ALL, "--yes --wait --timeout 1s").exits(6).await?;
+        ensure!(
+            output.stderr.contains("web in mesh default: its credential is rejected"),
+            "{output}"
+        );
         Ok(())
     })
     .await?;
     assert_closes(&lab, "partner", lab.cli("token revoke --file proxies/web.token").ok()).await?;
+    apply(&lab, ALLOW_ALL, "--yes --wait").ok().await?;
     lab.finish()
 }
 
@@ -592,6 +683,93 @@ async fn ingress_survives_more_connections_than_it_has_files() -> Result<()> {
     })
     .await?;
     assert_eq!(lab.child_pids("ingress-east")?, envoy);
+    lab.finish()
+}
+
+/// Returns a ClientHello with an SNI that a TLS library would reject.
+fn client_hello(sni: &str) -> Result<Vec<u8>> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?;
+    let config =
+        builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
+
+    let placeholder = "x".repeat(sni.len());
+    let mut client =
+        rustls::ClientConnection::new(Arc::new(config), placeholder.clone().try_into()?)?;
+    let mut hello = Vec::new();
+    client.write_tls(&mut hello)?;
+
+    let start = hello.windows(sni.len()).position(|bytes| bytes == placeholder.as_bytes());
+    let start = start.context("the ClientHello has no SNI")?;
+    hello[start..start + sni.len()].copy_from_slice(sni.as_bytes());
+    Ok(hello)
+}
+
+/// Returns a Dataplane of the service `silent`, with the tags `a` to `e`.
+fn dataplane_at(mesh: &str, server: &Endpoint) -> String {
+    let tags =
+        json!({"kuma.io/service": "silent", "a": "x", "b": "x", "c": "x", "d": "x", "e": "x"});
+    let inbound = json!({"port": server.address.port(), "servicePort": 1, "tags": tags});
+    let networking = json!({"address": server.address.ip(), "inbound": [inbound]});
+    json!({"type": "Dataplane", "mesh": mesh, "name": "silent", "networking": networking})
+        .to_string()
+}
+
+#[tokio::test]
+async fn mesh_cannot_take_all_connections_of_the_ingress() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let topology =
+        one_zone().ingress("east").configure("ingress", with_few_files(dir.path())?).manifests(&[
+            MTLS_MESH,
+            ALLOW_ALL,
+            &MTLS_MESH.replace("default", "other"),
+            "{type: Mesh, name: plain}",
+        ]);
+    let lab = Lab::loopback(topology).await?;
+    let ingress = lab.endpoint("web", "ingress-east", port::INGRESS)?;
+    let connect = async |sni: &str| {
+        let mut client = ingress.connect().await?;
+        client.write_all(&client_hello(sni)?).await?;
+        anyhow::Ok(client)
+    };
+
+    let silent = lab.local("api", port::APP + 1)?;
+    let listener = silent.listen()?;
+    lab.apply(&format!(
+        "{}\n---\n{}",
+        dataplane_at("plain", &silent),
+        dataplane_at("other", &silent)
+    ))
+    .await?;
+
+    // Each subset stays within its own limit. The agent is stopped, so that it finds all connections at once.
+    lab.signal("ingress-east", Signal::STOP)?;
+    let mut connections = Vec::new();
+    for tag in ["a", "b", "c", "d"].repeat(35) {
+        connections.push(connect(&format!("silent{{{tag}=x,mesh=other}}")).await?);
+        connections.push(listener.accept().await?.0);
+    }
+    lab.signal("ingress-east", Signal::CONT)?;
+
+    let admin = lab.envoy_admin("ingress-east")?;
+    eventually("the mesh is at its limit", || async {
+        ensure!(admin.get("/runtime").await?.body.contains("silent{e=x,mesh=other}"));
+        Ok(())
+    })
+    .await?;
+
+    // Without mTLS, a mesh is not exposed at all.
+    for sni in ["silent{e=x,mesh=other}", "silent{mesh=plain}"] {
+        let mut rejected = connect(sni).await?;
+        tokio::select! {
+            read = rejected.read_u8() => assert!(read.is_err(), "{sni}"),
+            _ = listener.accept() => bail!("{sni} is forwarded"),
+        }
+    }
+
+    const TLS_HANDSHAKE: u8 = 22;
+    assert_eq!(connect("api{mesh=default}").await?.read_u8().await?, TLS_HANDSHAKE);
     lab.finish()
 }
 

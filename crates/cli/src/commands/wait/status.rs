@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use higuma_api::progress::{MeshVersions, Notice, SkippedResource};
+use higuma_api::progress::{MeshVersions, SkippedResource, UnlistedSkips};
 use higuma_model::Key;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -50,6 +50,7 @@ struct Zone {
     rejected: Option<String>,
     replicas: Vec<Replica>,
     skipped: Vec<SkippedResource>,
+    unlisted_skips: Vec<UnlistedSkips>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -88,6 +89,7 @@ pub(super) struct ZoneStatus {
     pub(super) total: u64,
     pub(super) reasons: Vec<String>,
     pub(super) skipped: Vec<SkippedResource>,
+    unlisted_skips: Vec<UnlistedSkips>,
     /// Whether the server is this zone's own control plane, and has a global.
     is_local: bool,
 }
@@ -153,30 +155,6 @@ impl Tracker {
         Self { scope, removed_before: BTreeMap::new() }
     }
 
-    /// Names the proxies whose credentials are rejected. They are no longer registered, but may still run.
-    pub(super) fn add_rejected(&self, notices: &[Notice], statuses: &mut [ZoneStatus]) {
-        let is_in_scope = |notice: &&Notice| match &self.scope {
-            Scope::AllMeshes => true,
-            Scope::Meshes(meshes) => meshes.contains(&notice.mesh),
-        };
-
-        for status in statuses {
-            let rejected =
-                notices.iter().filter(|notice| notice.rejected && notice.zone == status.zone);
-            let mut rejected = rejected.filter(is_in_scope);
-            let Some(first) = rejected.next() else { continue };
-
-            let others = match rejected.count() {
-                0 => String::new(),
-                count => format!(" and {count} more"),
-            };
-            status.reasons.push(format!(
-                "it rejects proxy {}{others}, which may still run without this change; see `higuma check`",
-                first.proxy
-            ));
-        }
-    }
-
     /// Returns the status of each zone, sorted by name.
     pub(super) fn statuses(
         &mut self,
@@ -206,6 +184,7 @@ impl Tracker {
             total: 0,
             reasons: vec![zone.reason.clone()],
             skipped: Vec::new(),
+            unlisted_skips: Vec::new(),
             is_local: false,
         }));
 
@@ -233,10 +212,16 @@ impl Zone {
             done: 0,
             total,
             reasons: Vec::new(),
-            // Until the proxies have a change, they may still report what it corrects.
-            skipped: if target == WaitTarget::Proxies { self.skipped.clone() } else { Vec::new() },
+            skipped: Vec::new(),
+            unlisted_skips: Vec::new(),
             is_local: self.local_version.is_some(),
         };
+        // Until the proxies have a change, they may still report what it corrects.
+        if target == WaitTarget::Proxies {
+            status.skipped.clone_from(&self.skipped);
+            status.unlisted_skips.clone_from(&self.unlisted_skips);
+        }
+
         // On a zone server, `version` refers to the local store and is not comparable to global
         // versions.
         let (is_local, upstream) = match self.local_version {
@@ -320,11 +305,24 @@ impl ZoneStatus {
     /// Returns whether `resource` is the one that the server stores under `key`, and not one with the
     /// same name at another owner.
     pub(super) fn is_written_here(&self, resource: &SkippedResource, key: &Key) -> bool {
-        let owner = if self.is_local { self.zone.as_str() } else { "" };
-        resource.zone == owner
+        resource.zone == self.server_zone()
             && resource.r#type == key.kind().name()
             && resource.mesh == key.mesh()
             && resource.name == key.name()
+    }
+
+    /// Returns whether the zone skips the server's resource `key` without listing it.
+    pub(super) fn skips_unlisted(&self, key: &Key) -> bool {
+        self.unlisted_skips.iter().any(|skips| {
+            skips.zone == self.server_zone()
+                && skips.mesh == key.mesh()
+                && skips.fingerprints.contains(&key.fingerprint())
+        })
+    }
+
+    /// Returns what the report names as the zone of the server's own resources.
+    fn server_zone(&self) -> &str {
+        if self.is_local { &self.zone } else { "" }
     }
 
     /// Returns whether the wait is over for this zone.

@@ -55,6 +55,28 @@ fn application_cannot_keep_a_name_from_a_system_object() {
     import(SYSTEM_OBJECT, APPLICATION_OBJECT).unwrap();
 }
 
+#[test]
+fn service_cannot_take_the_sni_of_another() {
+    let service = |name: &str| {
+        let spec = json!({"selector": {"dataplaneTags": {"app": "a"}}, "ports": [{"port": 80}]});
+        let name = format!("checkout-payment-authorization-gateway-internal-grpc-backend.{name}");
+        let (short_name, namespace) = name.rsplit_once('.').unwrap();
+        let labels = json!({labels::DISPLAY_NAME: short_name, labels::NAMESPACE: namespace});
+        let manifest = json!({"type": "MeshService", "mesh": "default", "name": name, "labels": labels, "spec": spec});
+        Document::parse(manifest).unwrap()
+    };
+
+    let role = Role::Standalone("east".into());
+    let mesh = testing::mesh("default").resource(role.owner(), 1);
+    let existing = Resource { key: service("shop").key(), ..mesh.clone() };
+    let snapshot = testing::snapshot([mesh, existing]);
+    let put = |name| admission(&snapshot, &role).put(service(name), None);
+
+    put("s0.t-8e0o9n4q4aigsosvgtcka3m4e1z491wx").unwrap();
+    let error = put("s0.t-8e0o9n4q4aigsosvgtcka3m4e1z491ww").unwrap_err().to_string();
+    assert!(error.contains("has the same SNI"), "{error}");
+}
+
 fn validate(role: &Role, document: &Document) -> Result<Vec<String>, Rejection> {
     role.validate(document, Principal::Administrator, Quotas::DEFAULT)
 }

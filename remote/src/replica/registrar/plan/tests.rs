@@ -109,6 +109,34 @@ fn registers_proxy_and_insight_once() {
     assert_eq!(fixture.step(1, "cp"), Plan::default(), "nothing more to do");
 }
 
+#[tokio::test(start_paused = true)]
+async fn large_changes_delay_only_their_own_service() {
+    let mut fixture = Fixture::new();
+    let mut change_is_stored = |service: &str, revision: u64| {
+        let mut document = dataplane(service).tag(SERVICE_TAG, service).inbound(80).document();
+        document.labels.extend(
+            (0..1000).map(|number| (format!("key-{number:0>50}"), format!("{revision:0>60}"))),
+        );
+
+        let key = document.key();
+        fixture
+            .connected
+            .insert(key.clone(), ConnectedProxy::new(revision, "i", document, Timestamp(1_000)));
+        let plan = fixture.step(0, "cp");
+        plan.operations
+            .iter()
+            .any(|operation| matches!(operation, Operation::Put(draft) if draft.key == key))
+    };
+
+    // Each has 114 kB, of the 19.7 MB in a minute's quota.
+    let stored = (1..200).take_while(|revision| change_is_stored("evil", *revision)).count();
+    assert!((160..180).contains(&stored), "{stored}");
+    assert!(change_is_stored("web", 200));
+
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert!(change_is_stored("evil", 201));
+}
+
 #[test]
 fn disconnected_proxy_goes_offline_then_is_deleted() {
     let mut fixture = Fixture::new();

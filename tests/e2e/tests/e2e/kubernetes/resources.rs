@@ -148,6 +148,8 @@ pub(super) async fn check_tenants(cluster: &Cluster) -> Result<()> {
     }
     let statuses = "kubectl -n evil get meshtrafficpermissions -o jsonpath='{.items[*].status}'";
     cluster.wait_for(statuses, "--quota namespace/evil.policies=LIMIT").await?;
+    let check = format!("{HIGUMA} check || true");
+    cluster.wait_for(&check, "(owner: namespace evil): its Kubernetes object is rejected").await?;
     cluster.apply("own.json", &object("MeshTimeout", "own", "shop", timeouts).to_string()).await?;
     cluster.wait_for(&format!("{HIGUMA} inspect quotas evil"), "policies").await?;
 
