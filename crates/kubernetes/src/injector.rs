@@ -18,6 +18,8 @@ use higuma_serve::axum::extract::{DefaultBodyLimit, State};
 use higuma_serve::axum::routing::{get, post};
 use higuma_serve::axum::{Router, middleware};
 use higuma_serve::{ClientAuth, HttpServer, Json, Tasks, Transport, flags, listen};
+use json_patch::jsonptr::PointerBuf;
+use json_patch::{AddOperation, PatchOperation};
 use kube::Client;
 use kube::api::DynamicObject;
 use kube::core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview};
@@ -205,10 +207,27 @@ async fn inject(State(injector): State<Arc<Injector>>, review: Review) -> Review
             // The API server makes it a random UUID.
             secret: &request.uid,
         };
+        ensure!(pod["spec"].is_object(), "the review has no pod");
+
         let (injected, warnings) = injection.apply(&pod)?;
-        Ok((json_patch::diff(&pod, &injected), warnings))
+        Ok((replace_changed_fields(&pod, &injected), warnings))
     })
     .await
+}
+
+/// Returns a patch that replaces whole fields of a pod's metadata and spec, and so is about as large as the pod.
+/// A full diff would repeat a key in the path of every value below it.
+pub(crate) fn replace_changed_fields(pod: &Value, injected: &Value) -> json_patch::Patch {
+    let mut operations = Vec::new();
+    for section in ["metadata", "spec"] {
+        for (field, value) in injected[section].as_object().into_iter().flatten() {
+            if pod[section].get(field) != Some(value) {
+                let path = PointerBuf::from_tokens([section, field.as_str()]);
+                operations.push(PatchOperation::Add(AddOperation { path, value: value.clone() }));
+            }
+        }
+    }
+    json_patch::Patch(operations)
 }
 
 /// Checks the pod template of a Deployment or similar. Only its controller would see the warnings and

@@ -16,6 +16,9 @@ pub(crate) const DEMOTE_AFTER: Duration = Duration::from_secs(10);
 /// change is reported as delivered everywhere.
 const REMOVE_AFTER: Duration = Duration::from_secs(300);
 
+/// Interval between checks of whether a rejected proxy still tries to connect.
+const REJECTED_INTERVAL: Duration = Duration::from_secs(10);
+
 impl Planner<'_> {
     /// Handles a proxy without a stream to this replica. Unless another replica holds it, the proxy
     /// is marked offline immediately, then demoted, then deleted.
@@ -50,7 +53,7 @@ impl Planner<'_> {
         };
         let due = due.max(context.settled_at);
         if context.now >= due + REMOVE_AFTER {
-            return self.delete(key);
+            return self.remove_unless_running(key);
         }
         let is_due = context.now >= due;
         self.replan_at(key, if is_due { due + REMOVE_AFTER } else { due });
@@ -68,6 +71,18 @@ impl Planner<'_> {
         {
             self.put(key.mesh(), key.name(), &closed);
         }
+    }
+
+    /// Deletes a silent proxy, unless it is a sidecar that is silent only because its credential is rejected.
+    fn remove_unless_running(&mut self, key: &Key) {
+        if key.kind() != Kind::Dataplane || !self.context.rejected.contains(key) {
+            return self.delete(key);
+        }
+
+        if let Some(stored) = self.snapshot.get(key) {
+            self.plan.mark_not_ready(stored);
+        }
+        self.replan_at(key, self.context.now + REJECTED_INTERVAL);
     }
 
     /// Labels a proxy as silent. Registering it again removes the label.

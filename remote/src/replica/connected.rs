@@ -402,6 +402,14 @@ impl ConnectionGuard {
         let proxies = self.proxies.proxies.borrow();
         proxies.get(&self.key).is_some_and(|existing| existing.stream == self.stream)
     }
+
+    /// Returns whether the agent of this stream has asked to leave the mesh.
+    pub(super) fn is_leaving(&self) -> bool {
+        let proxies = self.proxies.proxies.borrow();
+        proxies
+            .get(&self.key)
+            .is_some_and(|existing| existing.stream == self.stream && existing.leaving)
+    }
 }
 
 impl Drop for ConnectionGuard {

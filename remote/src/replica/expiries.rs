@@ -48,7 +48,8 @@ struct Rejection {
     credential: Arc<SignedCredential>,
     cause: Cause,
     at: Instant,
-    _permit: Permit,
+    /// `None` for a registered proxy. Those are limited by quotas, and invented names must not displace them.
+    _permit: Option<Permit>,
 }
 
 /// The reason that a credential is no longer valid.
@@ -133,14 +134,25 @@ impl Expiries {
     pub(crate) fn check(&self, zone: &Zone, key: &Key, credential: &Arc<SignedCredential>) {
         let Some(cause) = Cause::of(zone, credential) else { return };
 
+        let is_registered = zone.store.snapshot().get(key).is_some();
+
         let mut proxies = self.proxies();
         proxies.rejected.remove(key);
-        if !proxies.connected.contains_key(key)
-            && let Some(_permit) = self.rejections.try_acquire(&credential.expiry.name, 1)
-        {
-            let rejection =
-                Rejection { credential: credential.clone(), cause, at: Instant::now(), _permit };
-            proxies.rejected.insert(key.clone(), rejection);
+        if proxies.connected.contains_key(key) {
+            return;
+        }
+
+        let permit = if is_registered {
+            None
+        } else {
+            self.rejections.try_acquire(&credential.expiry.name, 1)
+        };
+        if is_registered || permit.is_some() {
+            let credential = credential.clone();
+            proxies.rejected.insert(
+                key.clone(),
+                Rejection { credential, cause, at: Instant::now(), _permit: permit },
+            );
         }
     }
 
@@ -260,9 +272,16 @@ pub(crate) async fn refresh(zone: Arc<Zone>, credentials: Credentials) -> anyhow
 
 /// Returns the proxies that any replica rejects, but that may still serve traffic with their last configuration.
 pub(crate) fn rejected_but_serving(zone: &Zone) -> BTreeSet<Key> {
-    let notices = zone_notices(zone);
-    let serving = notices.iter().filter(|notice| notice.may_serve);
-    serving.map(|notice| Key::proxy(&notice.mesh, &notice.proxy)).collect()
+    let snapshot = zone.store.snapshot();
+    let mut keys = BTreeSet::new();
+    for notice in zone_notices(zone).iter().filter(|notice| notice.may_serve) {
+        let key = Key::proxy(&notice.mesh, &notice.proxy);
+        // A deleted mesh has no changes to confirm.
+        if key.owning_mesh().is_none_or(|mesh| snapshot.get(&Key::mesh_resource(mesh)).is_some()) {
+            keys.insert(key);
+        }
+    }
+    keys
 }
 
 /// Returns the notices of this replica and of all reachable peers.

@@ -33,8 +33,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest time that a terminating pod stays ready for lack of a replacement. Shorter than the
 /// time for which `POST /drained` waits.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(4);
-/// Interval between attempts to admit the changes of pods whose namespace is full.
-const QUOTA_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between attempts to admit the changes of pods that were rejected, or whose namespace is full.
+const ADMISSION_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts watching the cluster. Returns `None` outside Kubernetes.
 pub(crate) async fn watch(
@@ -97,7 +97,7 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
     let mut previous_time = Instant::now();
     // The terminating pods whose readiness depends on the store, and when each stops waiting.
     let mut waiting = BTreeMap::<Key, Instant>::new();
-    let mut over_quota = BTreeSet::new();
+    let mut not_admitted = BTreeSet::new();
     let mut queue = NamespaceQueue::default();
     let mut next_retry = Instant::now();
 
@@ -120,8 +120,8 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
             }
         }
         if now >= next_retry {
-            keys.append(&mut over_quota);
-            next_retry = now + QUOTA_RETRY_INTERVAL;
+            keys.append(&mut not_admitted);
+            next_retry = now + ADMISSION_RETRY_INTERVAL;
         }
         queue.extend(keys);
 
@@ -134,8 +134,8 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
                     PodState::AwaitsReplacement => {
                         waiting.insert(key, deadline);
                     }
-                    PodState::OverQuota => {
-                        over_quota.insert(key);
+                    PodState::NotAdmitted => {
+                        not_admitted.insert(key);
                     }
                 }
             }
@@ -152,7 +152,7 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
             Ok(()) = snapshots.changed(), if !waiting.is_empty() => snapshots.mark_changed(),
             () = tokio::task::yield_now(), if !queue.is_empty() => {}
             () = sleep_until(next.unwrap_or(now)), if next.is_some() => {}
-            () = sleep_until(next_retry), if !over_quota.is_empty() => {}
+            () = sleep_until(next_retry), if !not_admitted.is_empty() => {}
         }
     }
 }
@@ -201,7 +201,8 @@ enum PodState {
     Settled,
     /// It must be derived again when the store changes.
     AwaitsReplacement,
-    OverQuota,
+    /// It must be derived again periodically.
+    NotAdmitted,
 }
 
 /// Derives the proxy of a pod again.
@@ -245,11 +246,25 @@ fn replace(zone: &Zone, proxy: &ConnectedProxy, mut verified: Arc<VerifiedProxy>
 
     let mut state = PodState::Settled;
     let mut needs_plan = false;
-    if let Err(AdmissionError::Full(error)) = admission {
-        Arc::make_mut(&mut verified).add_problem(over_quota_problem(&error));
-        state = PodState::OverQuota;
-        // The certificate must follow the pod's labels, even if its stored Dataplane cannot.
-        needs_plan = verified.document() != proxy.verified.document();
+    match admission {
+        Ok(()) => {}
+        Err(AdmissionError::Full(error)) => {
+            Arc::make_mut(&mut verified).add_problem(over_quota_problem(&error));
+            state = PodState::NotAdmitted;
+            // The certificate must follow the pod's labels, even if its stored Dataplane cannot.
+            needs_plan = verified.document() != proxy.verified.document();
+        }
+        Err(AdmissionError::Rejected(rejection)) => {
+            // A running pod can lose parts of its identity, but gain none that a new pod would be denied.
+            let limited = Arc::make_mut(&mut verified);
+            if limited.limit_identity_to(&proxy.verified) {
+                limited.add_problem(format!(
+                    "the pod's new Services or labels are rejected: {rejection}"
+                ));
+                state = PodState::NotAdmitted;
+            }
+            needs_plan = verified.uris() != proxy.verified.uris();
+        }
     }
     if verified.awaits_replacement() {
         state = PodState::AwaitsReplacement;

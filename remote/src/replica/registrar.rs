@@ -18,11 +18,11 @@ use higuma_model::{
     Snapshot, Spec,
 };
 use higuma_store::{Consistency, WriteError};
-use higuma_tokens::TokenError;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::replica::connected::ConnectedProxy;
+use crate::replica::expiries;
 use crate::replica::peers::{Replicas, Running};
 use crate::zone::{Zone, now};
 use departed::DepartedProxies;
@@ -52,13 +52,11 @@ pub(crate) async fn run(zone: Arc<Zone>) -> anyhow::Result<()> {
             (connected.borrow_and_update().clone(), views.borrow_and_update().clone());
         let context = leadership.context(&zone);
         let mut plan = plan(&zone.role, &view, &proxies, &mut state, &context);
-        let is_revoked = |proxy: &ConnectedProxy| {
-            let credential = proxy.verified.principal().credential();
-            let result = credential
-                .map(|credential| credential.check(zone.trust(&view.snapshot), context.time));
-            matches!(result, Some(Err(TokenError::Revoked | TokenError::UnknownKey(_))))
+        let token_error = |proxy: &ConnectedProxy| {
+            let credential = proxy.verified.principal().credential()?;
+            credential.check(zone.trust(&view.snapshot), context.time).err()
         };
-        departed.evict(&proxies, &view.snapshot, is_revoked, &mut plan);
+        departed.evict(&proxies, &view.snapshot, token_error, &mut plan);
         let failed = match write(&zone, &plan.checks, plan.operations).await {
             Ok(Some(version)) => {
                 state.commit_claims(plan.claims);
@@ -145,6 +143,7 @@ impl LeadershipWatch {
             time: now(),
             instance: &zone.instance,
             quotas: &zone.quotas,
+            rejected: expiries::rejected_but_serving(zone),
             is_leader: leader_since.is_some(),
             replicas: zone.replicas.as_ref().map(Replicas::view),
         }

@@ -370,9 +370,11 @@ impl ProxyStream {
     }
 
     /// Returns whether the stored resource, which the configuration is built from, is this proxy's. A
-    /// replacement with the same name can connect while this proxy drains.
+    /// replacement with the same name can connect while this proxy drains, also to another replica. The identity
+    /// of a leaving pod is no longer updated, so it must not get further certificates.
     fn is_stored_in(&self, view: &View) -> bool {
         self.connection.is_current()
+            && !self.connection.is_leaving()
             && self.verified.principal().covers_stored(&view.snapshot)
             && view.snapshot.get(&self.proxy.key).is_some()
     }

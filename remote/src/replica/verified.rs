@@ -98,6 +98,14 @@ impl VerifiedProxy {
         }))
     }
 
+    /// Removes the services and tags that the certificate of `previous` lacks. Returns whether there were any.
+    pub(super) fn limit_identity_to(&mut self, previous: &Self) -> bool {
+        let allowed = BTreeSet::from_iter(previous.uris.iter());
+        let count = self.uris.len();
+        self.uris = self.uris.iter().filter(|uri| allowed.contains(uri)).cloned().collect();
+        self.uris.len() < count
+    }
+
     pub(super) fn add_problem(&mut self, problem: String) {
         self.problems.push(problem);
     }

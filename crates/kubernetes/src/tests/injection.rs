@@ -34,6 +34,24 @@ fn sidecar_starts_before_other_init_containers_and_is_added_once() {
 }
 
 #[test]
+fn patch_is_not_much_larger_than_the_pod() {
+    let container = |value: u8| json!({"k".repeat(1000): vec![value; 1000]});
+    let changes = json!({"spec": {"initContainers": [container(0), {}, container(1)]}});
+    let probe = json!({"livenessProbe": {"httpGet": {"port": "http"}}});
+    let (injected, _) = inject(&changes, &probe).unwrap();
+
+    let mut original = pod();
+    json_patch::merge(&mut original, &changes);
+    json_patch::merge(&mut original["spec"]["containers"][0], &probe);
+    let patch = crate::injector::replace_changed_fields(&original, &injected);
+    assert!(serde_json::to_vec(&patch).unwrap().len() < 2 * injected.to_string().len());
+
+    json_patch::patch(&mut original, &patch).unwrap();
+    assert_eq!(original, injected);
+    assert!(crate::injector::replace_changed_fields(&injected, &injected).is_empty());
+}
+
+#[test]
 fn probes_go_through_the_agent_and_keep_their_settings() {
     let probe = json!({"httpGet": {"port": "http", "path": "/$(A)"}, "timeoutSeconds": 2});
     let hook = json!({"preStop": {"exec": {"command": ["true"]}}});

@@ -11,7 +11,7 @@ use higuma_policy::kinds::{MESH_LOAD_BALANCING_STRATEGY, MESH_TIMEOUT};
 use higuma_policy::plan::{ClusterSettings, RoutePlan};
 use higuma_policy::{ChargedItems, Destination, Policy, PolicyRole, Selection};
 
-use super::ClusterPlan;
+use super::{Address, ClusterPlan};
 use crate::Reduction;
 use crate::world::Service;
 
@@ -277,6 +277,8 @@ pub(super) struct MemoryUsage<'a> {
     charged: BTreeSet<Destination>,
     /// The accounts that have paid for each mirror.
     mirrors: BTreeMap<Destination, BTreeSet<Account>>,
+    /// The addresses of the pods whose listeners are included.
+    listeners: BTreeSet<Address>,
     /// The services whose health the proxy checks, and how many of their endpoints each account provides.
     checked_services: BTreeSet<Arc<str>>,
     checked_endpoints: BTreeMap<Account, u64>,
@@ -294,6 +296,7 @@ impl<'a> MemoryUsage<'a> {
             bytes: BTreeMap::new(),
             charged: BTreeSet::new(),
             mirrors: BTreeMap::new(),
+            listeners: BTreeSet::new(),
             checked_services: BTreeSet::new(),
             checked_endpoints: BTreeMap::new(),
             failures: BTreeMap::new(),
@@ -350,15 +353,23 @@ impl<'a> MemoryUsage<'a> {
 
     /// Adds the listeners for the pods of a headless Service. Returns false, and adds nothing, if they
     /// do not fit.
-    pub(super) fn charge_listeners(&mut self, account: &Account, count: usize) -> bool {
+    pub(super) fn charge_listeners(
+        &mut self,
+        account: &Account,
+        mut addresses: BTreeSet<Address>,
+    ) -> bool {
+        // A service tag and a MeshService can lead to the same pods.
+        addresses.retain(|address| !self.listeners.contains(address));
+
         let limit = self.quota(account);
         let used = self.bytes.entry(account.clone()).or_default();
-        let total = *used + count as u64 * LISTENER_BYTES;
+        let total = *used + addresses.len() as u64 * LISTENER_BYTES;
         if total > limit {
             return false;
         }
 
         *used = total;
+        self.listeners.extend(addresses);
         true
     }
 

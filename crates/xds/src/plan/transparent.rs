@@ -21,7 +21,7 @@ use super::{
 use crate::cache::Shared;
 use crate::names;
 use crate::proxy::Problem;
-use crate::world::{Service, VipClaim};
+use crate::world::{Service, ServiceOwner, VipClaim};
 
 /// The services whose instances are called at their own addresses, by name.
 type DirectServices<'a> = BTreeMap<&'a str, &'a Service>;
@@ -169,7 +169,8 @@ impl<'a> Sidecar<'a> {
         let client = self.mesh.proxy(self.world.zone(), &self.proxy.key, self.dataplane);
         let own_namespace = client.labels.get(NAMESPACE_LABEL);
 
-        if let Some(namespace) = Destination::namespace_of(&service.name)
+        if let ServiceOwner::Namespace(namespace) =
+            self.world.owner_of(&self.mesh_name, &service.name)
             && own_namespace.is_none_or(|own| own != namespace)
         {
             let account = Account {
@@ -177,7 +178,8 @@ impl<'a> Sidecar<'a> {
                 scope: QuotaScope::Namespace,
                 name: namespace.into(),
             };
-            if !self.memory_usage.charge_listeners(&account, instances.len()) {
+            let addresses = instances.values().map(|instance| (instance.address, instance.port));
+            if !self.memory_usage.charge_listeners(&account, addresses.collect()) {
                 let message = format!(
                     "other namespaces cannot call {:?} at its pods' addresses, because {}",
                     service.name,

@@ -200,6 +200,20 @@ fn namespace_pays_for_the_pods_of_its_headless_services() {
     assert_eq!(skipped(&large), ["api-0"]);
 }
 
+#[test]
+fn namespace_pays_for_a_headless_service_with_any_name() {
+    let pods = (1..1000).map(|number| {
+        let mut pod = in_namespace("evil", pod(number));
+        pod["networking"]["inbound"][0]["tags"] =
+            json!({"kuma.io/service": "billing", "k8s.kuma.io/namespace": "evil"});
+        pod
+    });
+    let service = json!({"type": "ClusterService", "name": "api.evil", "ports": [{"port": 80, "service": "billing"}]});
+
+    let configured = configure(pods.chain([service]));
+    assert!(configured.config.resources(ResourceType::Listener).len() < 10);
+}
+
 fn pod_with_id(number: usize) -> Value {
     let mut pod = pod(number);
     pod["networking"]["inbound"][0]["tags"]["id"] = json!(format!("{number:0>60}"));

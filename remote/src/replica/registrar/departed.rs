@@ -1,10 +1,11 @@
-//! Early removal of silent proxies with revoked credentials, so that they are not kept as a last
+//! Keeps silent proxies whose token is revoked, or whose signing key is deleted, from being used as a last
 //! resort. Only the replica that held the stream knows the credential. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use higuma_model::spec::Presence;
-use higuma_model::{Check, Key, Operation, Snapshot};
+use higuma_model::{Check, Key, Kind, Operation, Snapshot};
+use higuma_tokens::TokenError;
 
 use super::plan::{Plan, insight_key};
 use super::presence::format_stream_id;
@@ -18,12 +19,12 @@ pub(super) struct DepartedProxies {
 }
 
 impl DepartedProxies {
-    /// Adds the deletions to a plan.
+    /// Adds the operations to a plan.
     pub(super) fn evict(
         &mut self,
         connected: &ProxyTable,
         snapshot: &Snapshot,
-        is_revoked: impl Fn(&ConnectedProxy) -> bool,
+        token_error: impl Fn(&ConnectedProxy) -> Option<TokenError>,
         plan: &mut Plan,
     ) {
         for key in connected.changed_since(&self.connected) {
@@ -41,20 +42,25 @@ impl DepartedProxies {
             snapshot.get(key).is_some() && !has_moved
         });
 
-        let mut deleted = BTreeSet::new();
-        for operation in &plan.operations {
-            if let Operation::Delete(key) = operation {
-                deleted.insert(key.clone());
-            }
-        }
+        let written = BTreeSet::from_iter(plan.operations.iter().filter_map(super::key).cloned());
         for (key, proxy) in &self.proxies {
-            let Some(stored) = snapshot.get(key).filter(|stored| stored.is_silent()) else {
-                continue;
-            };
-            if is_revoked(proxy) && !deleted.contains(key) {
-                plan.checks
-                    .push(Check::Unchanged { key: key.clone(), modified_at: stored.modified_at });
-                plan.operations.extend([key.clone(), insight_key(key)].map(Operation::Delete));
+            let stored =
+                snapshot.get(key).filter(|stored| stored.is_silent() && !written.contains(key));
+            let Some(stored) = stored else { continue };
+
+            match token_error(proxy) {
+                // Only a revocation makes the agent close its listeners.
+                Some(TokenError::UnknownKey(_)) if key.kind() == Kind::Dataplane => {
+                    plan.mark_not_ready(stored)
+                }
+                Some(TokenError::UnknownKey(_) | TokenError::Revoked) => {
+                    plan.checks.push(Check::Unchanged {
+                        key: key.clone(),
+                        modified_at: stored.modified_at,
+                    });
+                    plan.operations.extend([key.clone(), insight_key(key)].map(Operation::Delete));
+                }
+                _ => {}
             }
         }
     }
@@ -85,7 +91,7 @@ mod tests {
             ("reconnected", &connected, &silent, true, false),
         ] {
             let mut plan = Plan::default();
-            departed.evict(proxies, state, |_| revoked, &mut plan);
+            departed.evict(proxies, state, |_| revoked.then_some(TokenError::Revoked), &mut plan);
             assert_eq!(
                 plan.operations.contains(&Operation::Delete(key.clone())),
                 removed,

@@ -9,12 +9,12 @@ use std::time::Duration;
 use higuma_kubernetes::POD_UID_LABEL;
 use higuma_model::resource::labels;
 use higuma_model::spec::{
-    Dataplane, DataplaneInsight, DiscoverySubscription, Presence, SERVICE_TAG,
+    Dataplane, DataplaneInsight, DiscoverySubscription, Health, Inbound, Presence, SERVICE_TAG,
 };
 use higuma_model::vip::Services;
 use higuma_model::{
     Admission, Check, Document, Draft, Key, Kind, KindSpec, Labels, Loopback, Operation, Quotas,
-    Rejection, RequestId, Resource, Role, Snapshot, Timestamp, rfc3339,
+    Rejection, RequestId, Resource, Role, Snapshot, Timestamp, canonical_spec, rfc3339,
 };
 use serde::Serialize;
 use tokio::time::Instant;
@@ -93,6 +93,8 @@ pub(crate) struct PlanContext<'a> {
     /// Instance ID of this process, recorded in insights.
     pub(crate) instance: &'a str,
     pub(crate) quotas: &'a Quotas,
+    /// The proxies whose credentials are rejected, but that may still serve traffic.
+    pub(crate) rejected: BTreeSet<Key>,
     /// Whether this replica handles disconnected proxies and allocates VIPs.
     pub(crate) is_leader: bool,
     /// `None` in a single-replica zone.
@@ -107,6 +109,27 @@ pub(crate) struct Plan {
     /// The streams that the transaction claims.
     pub(crate) claims: Vec<(Key, u64)>,
     pub(crate) wake_at: Option<Instant>,
+}
+
+impl Plan {
+    /// Takes the traffic from a Dataplane that may still run. Deleting it instead would free its name for another
+    /// proxy, and confirm changes that it does not have.
+    pub(crate) fn mark_not_ready(&mut self, stored: &Resource) {
+        let Ok(mut dataplane) = stored.decode::<Dataplane>() else { return };
+        let inbounds = &mut dataplane.networking.inbound;
+        if !inbounds.iter().any(Inbound::is_ready) {
+            return;
+        }
+
+        for inbound in inbounds {
+            inbound.health = Some(Health { ready: false });
+        }
+        let Ok(spec) = canonical_spec(&dataplane) else { return };
+
+        let Resource { key, audience, labels, status, modified_at, .. } = stored.clone();
+        self.checks.push(Check::Unchanged { key: key.clone(), modified_at });
+        self.operations.push(Operation::Put(Draft { key, audience, labels, spec, status }));
+    }
 }
 
 pub(crate) fn plan(

@@ -439,6 +439,33 @@ async fn revocation_closes_open_connections() -> Result<()> {
 }
 
 #[tokio::test]
+async fn proxy_without_a_signing_key_stays_registered_but_not_ready() -> Result<()> {
+    let lab = Lab::loopback(one_zone()).await?;
+    lab.cli("token rotate-key --dataplanes-of default").ok().await?;
+    let token =
+        lab.cli("generate dataplane-token --mesh default --valid-for 1h --name web").ok().await?;
+    lab.write("proxies/web.token", token.stdout.trim())?;
+    lab.cli("token delete-key 1 --dataplanes-of default").ok().await?;
+    wait_status(&lab, "api", 503).await?;
+
+    // A restart forgets the rejection, but not the proxy.
+    lab.restart("remote").await?;
+    eventually("only api is unconfirmed", || async {
+        let output = apply(&lab, DENY_ALL, "--yes --wait --timeout 1s").exits(6).await?;
+        ensure!(output.stderr.contains("api in mesh default"), "{output}");
+        ensure!(!output.stderr.contains("web in mesh default"), "{output}");
+        Ok(())
+    })
+    .await?;
+
+    let token =
+        lab.cli("generate dataplane-token --mesh default --valid-for 1h --name api").ok().await?;
+    lab.write("proxies/api.token", token.stdout.trim())?;
+    wait_status(&lab, "api", 403).await?;
+    lab.finish()
+}
+
+#[tokio::test]
 async fn slow_health_check_does_not_freeze_the_egress() -> Result<()> {
     let lab = Lab::loopback(one_zone().egress("east")).await?;
     let service = |name: &str| {

@@ -16,6 +16,7 @@ struct Fixture {
     connected: ProxyTable,
     state: PlannerState,
     start: Instant,
+    rejected: BTreeSet<Key>,
 }
 
 impl Fixture {
@@ -26,6 +27,7 @@ impl Fixture {
             connected: ProxyTable::default(),
             state: PlannerState::default(),
             start: Instant::now(),
+            rejected: BTreeSet::new(),
         }
     }
 
@@ -46,6 +48,7 @@ impl Fixture {
             time: Timestamp(2_000),
             instance,
             quotas: Quotas::DEFAULT,
+            rejected: self.rejected.clone(),
             is_leader: true,
             replicas: None,
         };
@@ -135,6 +138,27 @@ async fn large_changes_delay_only_their_own_service() {
 
     tokio::time::advance(Duration::from_secs(1)).await;
     assert!(change_is_stored("evil", 201));
+}
+
+#[test]
+fn rejected_proxy_keeps_its_name_but_no_traffic() {
+    let mut fixture = Fixture::new();
+    let key = fixture.connect(1);
+    fixture.step(40, "cp");
+    fixture.connected = ProxyTable::default();
+    fixture.rejected.insert(key.clone());
+    for seconds in [41, 51, 351] {
+        fixture.step(seconds, "cp");
+    }
+    assert_eq!(fixture.step(1_000, "cp").operations, []);
+
+    let stored = fixture.resources.iter().find(|resource| resource.key == key).unwrap();
+    assert!(stored.is_silent());
+    assert!(!stored.decode::<Dataplane>().unwrap().networking.inbound[0].is_ready());
+
+    fixture.rejected.clear();
+    fixture.step(1_010, "cp");
+    assert_eq!(fixture.silent(&key), None);
 }
 
 #[test]

@@ -63,6 +63,7 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     check_quota(cluster).await?;
     check_egress(cluster).await?;
     check_label_change(cluster).await?;
+    check_constraints(cluster).await?;
     check_withdrawn_name(cluster).await?;
     check_self_granted_name(cluster).await
 }
@@ -78,6 +79,28 @@ async fn check_label_change(cluster: &Cluster) -> Result<()> {
         labeled["status"]["conditions"][1]["observedGeneration"]
     );
     cluster.run("kubectl -n shop wait --for=condition=Accepted meshhttproute/api").await.map(drop)
+}
+
+/// A running pod cannot take a tag that a new one would be denied.
+async fn check_constraints(cluster: &Cluster) -> Result<()> {
+    let set_constraints = async |constraints: Value| {
+        let patch = json!({"spec": {"constraints": constraints}});
+        cluster.run(&format!("kubectl patch mesh default --type merge -p '{patch}'")).await
+    };
+    set_constraints(json!({"dataplaneProxy": {"restrictions": [{"tags": {"team": "admin"}}]}}))
+        .await?;
+    cluster.wait_for(&format!("{HIGUMA} get mesh default -o yaml"), "restrictions").await?;
+
+    cluster.run("kubectl -n shop label pods -l app=web team=admin").await?;
+    cluster.wait_for(&format!("! {HIGUMA} check"), "new Services or labels are rejected").await?;
+    let headers = cluster.run(&call("web", "api/?headers")).await?;
+    ensure!(
+        headers.contains("kuma://role/client") && !headers.contains("kuma://team/admin"),
+        "{headers}"
+    );
+
+    set_constraints(Value::Null).await?;
+    cluster.wait_for(&call("web", "api/?headers"), "kuma://team/admin").await.map(drop)
 }
 
 async fn check_self_granted_name(cluster: &Cluster) -> Result<()> {
