@@ -441,10 +441,18 @@ async fn revocation_closes_open_connections() -> Result<()> {
 #[tokio::test]
 async fn proxy_without_a_signing_key_stays_registered_but_not_ready() -> Result<()> {
     let lab = Lab::loopback(one_zone()).await?;
+    let renew_token = async || {
+        let generate = "generate dataplane-token --mesh default --valid-for 1h --name api";
+        let token = lab.cli(generate).ok().await?;
+        lab.write("proxies/api.token", token.stdout.trim())
+    };
+
+    // The other proxy keeps the token of the lab's offline key.
+    renew_token().await?;
+    lab.restart("api-dp").await?;
+    wait_status(&lab, "api", 200).await?;
+
     lab.cli("token rotate-key --dataplanes-of default").ok().await?;
-    let token =
-        lab.cli("generate dataplane-token --mesh default --valid-for 1h --name web").ok().await?;
-    lab.write("proxies/web.token", token.stdout.trim())?;
     lab.cli("token delete-key 1 --dataplanes-of default").ok().await?;
     wait_status(&lab, "api", 503).await?;
 
@@ -458,9 +466,7 @@ async fn proxy_without_a_signing_key_stays_registered_but_not_ready() -> Result<
     })
     .await?;
 
-    let token =
-        lab.cli("generate dataplane-token --mesh default --valid-for 1h --name api").ok().await?;
-    lab.write("proxies/api.token", token.stdout.trim())?;
+    renew_token().await?;
     wait_status(&lab, "api", 403).await?;
     lab.finish()
 }
