@@ -318,7 +318,8 @@ pub(crate) fn apply(
         let (kind, name) = key.clone();
         let resources = config.resources_mut(kind);
         let resource = &resources[&name];
-        let (subject, first) = (subjects.get(&key).unwrap_or(&none), since.get(&key));
+        let subject = subjects.get(&key).unwrap_or(&none);
+        let first = since.get(&key);
         let selected = (0..patches.len()).filter(|index| {
             Some(index) > first
                 && resource_type(&patches[*index]) == kind
