@@ -547,6 +547,40 @@ async fn rejects_duplicate_proxy_address() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn unread_responses_count_against_their_client() {
+    let zone = Zone::start().await;
+    let _envoy = zone.connect("a", &web()).await.unwrap();
+
+    // The response repeats the version with more escapes, which is more than sockets buffer.
+    let request = json!({
+        "instance": "a",
+        "dataplane": web(),
+        "adminAddress": "127.0.0.1",
+        "adminPort": 9901,
+        "controlPlanes": [zone.address.to_string()],
+        "version": "\"".repeat(1_060_000),
+    });
+    let ca = reqwest::Certificate::from_pem(zone.ca_pem.as_bytes()).unwrap();
+    let client = reqwest::Client::builder().tls_certs_only([ca]).build().unwrap();
+    let url = format!("https://{}/bootstrap", zone.address);
+    let send = async || client.post(&url).json(&request).send().await.unwrap();
+
+    let mut unread = Vec::new();
+    loop {
+        let response = send().await;
+        if response.status() != 200 {
+            assert!(response.text().await.unwrap().contains("has used its share of the memory"));
+            break;
+        }
+        unread.push(response);
+        assert!(unread.len() <= 16, "the zone holds more than 64 MB of responses");
+    }
+
+    drop(unread);
+    poll_until("200", TIMEOUT, send, |response| response.status() == 200).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn serves_dns_while_global_is_down() {
     let zone = Zone::start().await;
     let answered = |answer: &std::io::Result<Option<Ipv4Addr>>| matches!(answer, Ok(Some(_)));

@@ -25,6 +25,7 @@ pub mod plan;
 pub mod progress;
 pub mod query;
 pub mod quota;
+pub mod rejection;
 pub mod tokens;
 
 schemas! {

@@ -152,7 +152,7 @@ impl Relay<'_> {
     ) -> Preference {
         lock(self.accepted).start_stream();
         session.responded.store(false, Relaxed);
-        if self.status.is_revoked() && !session.has_closed_inbounds.load(Relaxed) {
+        if self.status.is_evicted() && !session.has_closed_inbounds.load(Relaxed) {
             let closed = timeout(REPLAY_TIMEOUT, self.close_inbounds(downstream)).await;
             session.has_closed_inbounds.store(matches!(closed, Ok(Ok(()))), Relaxed);
             return preference;
@@ -374,10 +374,10 @@ impl Relay<'_> {
         }
     }
 
-    /// Removes the listeners that enforce permissions, which closes their connections after the drain time. A revoked
+    /// Removes the listeners that enforce permissions, which closes their connections after the drain time. An evicted
     /// proxy receives no more permissions, so it would keep serving callers that are denied later.
     async fn close_inbounds(&self, mut envoy: Downstream) -> Result<(), CloseReason> {
-        const NONCE: &str = "revoked";
+        const NONCE: &str = "evicted";
         /// Marks the version of an outbound listener that enforces the permissions of an external service.
         const EXTERNAL_SERVERS: &str = r#""external":["#;
 
@@ -399,7 +399,7 @@ impl Relay<'_> {
             if removed.is_empty() {
                 return Ok(());
             }
-            tracing::warn!("the proxy's credential is revoked; closing its inbound listeners");
+            tracing::warn!("the proxy is evicted from the mesh; closing its inbound listeners");
             let response = wire::Response {
                 type_url: request.type_url,
                 nonce: NONCE.to_owned(),

@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use higuma_api::rejection::{ADDRESS_IN_USE, NAME_IN_USE, NOT_COVERED, REVOKED};
 use higuma_serve::{Metrics, Readiness};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -17,11 +18,10 @@ use crate::{ControlPlane, lock};
 
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The zone's reason for rejecting a revoked token or client certificate. Both share its status code with
-/// expired ones, which must not stop traffic.
-const TOKEN_REVOKED: &str = "the token is revoked";
-/// The time to load a replacement that was written just before the revocation.
-const REVOCATION_GRACE: Duration = Duration::from_secs(5);
+/// The time to load a new credential that was written just before the previous one was rejected.
+const CREDENTIAL_GRACE: Duration = Duration::from_secs(5);
+/// The time for a zone to notice that this proxy's previous process is gone.
+const CONFLICT_GRACE: Duration = Duration::from_secs(60);
 
 /// Keys in the response of `/ready`.
 const CONTROL_PLANE: &str = "control plane";
@@ -50,8 +50,8 @@ pub(crate) struct Status {
     pub(crate) certificates: watch::Sender<Vec<Expiry>>,
     pub(crate) envoy_ready: watch::Sender<bool>,
     has_connected: AtomicBool,
-    /// The first rejection because of a revocation, until a replica accepts the proxy again.
-    revoked_since: Mutex<Option<Instant>>,
+    /// When the proxy counts as evicted, unless a replica accepts it again.
+    evicted_at: Mutex<Option<Instant>>,
 }
 
 impl Status {
@@ -59,11 +59,9 @@ impl Status {
     pub(crate) fn set(&self, next: Link) {
         self.has_connected.fetch_or(matches!(next, Link::Connected { .. }), Relaxed);
         match &next {
-            Link::Rejected(reason) if reason.contains(TOKEN_REVOKED) => {
-                lock(&self.revoked_since).get_or_insert_with(Instant::now);
-            }
-            Link::Connected { .. } => *lock(&self.revoked_since) = None,
-            _ => {}
+            Link::Rejected(reason) => self.schedule_eviction(reason),
+            Link::Connected { .. } => *lock(&self.evicted_at) = None,
+            Link::Starting | Link::Disconnected(_) => {}
         }
 
         self.link.send_if_modified(|link| {
@@ -80,6 +78,20 @@ impl Status {
         });
     }
 
+    fn schedule_eviction(&self, reason: &str) {
+        let grace = if reason.contains(REVOKED) || reason.contains(NOT_COVERED) {
+            CREDENTIAL_GRACE
+        } else if reason.contains(NAME_IN_USE) || reason.contains(ADDRESS_IN_USE) {
+            CONFLICT_GRACE
+        } else {
+            return;
+        };
+
+        let deadline = Instant::now() + grace;
+        let mut evicted_at = lock(&self.evicted_at);
+        *evicted_at = Some(evicted_at.map_or(deadline, |earlier| earlier.min(deadline)));
+    }
+
     /// Returns whether a replica has ever sent this process a configuration.
     pub(crate) fn has_connected(&self) -> bool {
         self.has_connected.load(Relaxed)
@@ -89,9 +101,10 @@ impl Status {
         matches!(*self.link.borrow(), Link::Rejected(_))
     }
 
-    /// Returns whether the zone rejects the proxy because an administrator has revoked its credential.
-    pub(crate) fn is_revoked(&self) -> bool {
-        lock(&self.revoked_since).is_some_and(|since| since.elapsed() >= REVOCATION_GRACE)
+    /// Returns whether the zone rejects the proxy because its credential is revoked, or its name or address
+    /// belongs to another. The zone no longer waits for such a proxy to confirm a change.
+    pub(crate) fn is_evicted(&self) -> bool {
+        lock(&self.evicted_at).is_some_and(|deadline| Instant::now() >= deadline)
     }
 
     /// Returns the address of the replica that serves the ADS stream.
@@ -196,5 +209,29 @@ impl Gauges {
             let labels = [("kind", kind.label().to_owned()), ("name", name)];
             self.expiry.get_or_create(&labels).set(validity.end);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_lasting_conflict_evicts_the_proxy() {
+        let status = Status::default();
+        status.set(Link::Rejected("the token has expired".to_owned()));
+        tokio::time::advance(CONFLICT_GRACE).await;
+        assert!(!status.is_evicted());
+
+        status.set(Link::Rejected(format!("web {NAME_IN_USE}")));
+        tokio::time::advance(CREDENTIAL_GRACE).await;
+        assert!(!status.is_evicted());
+
+        status.set(Link::Rejected(format!("web {NAME_IN_USE}")));
+        tokio::time::advance(CONFLICT_GRACE - CREDENTIAL_GRACE).await;
+        assert!(status.is_evicted());
+
+        status.set(Link::Connected { address: "zone:5678".to_owned(), degraded: false });
+        assert!(!status.is_evicted());
     }
 }

@@ -163,16 +163,26 @@ pub(crate) fn propagation(api: &Api) -> Propagation {
         }
     }
 
-    let mut skipped = all.zones.values().flat_map(|zone| &zone.skipped);
-    if api.role == Role::Global
-        && skipped.any(|skipped| skipped.r#type.ends_with(Kind::ExternalService.name()))
-    {
-        for secret in higuma_serve::run_blocking(|| higuma_model::secret_updates(&snapshot)) {
-            all.pending_secrets.push(secret.key.mesh().to_owned());
-        }
-        all.pending_secrets.dedup();
+    if api.role == Role::Global {
+        all.pending_secrets = higuma_serve::run_blocking(|| pending_secrets(&snapshot, &all));
     }
     all
+}
+
+/// Returns the meshes in which a zone may skip an external service only because its Secrets are still to be sent.
+fn pending_secrets(snapshot: &Snapshot, propagation: &Propagation) -> Vec<String> {
+    let mut meshes = BTreeSet::new();
+    for zone in propagation.zones.values() {
+        for skipped in &zone.skipped {
+            if skipped.r#type.ends_with(Kind::ExternalService.name()) {
+                meshes.insert(&skipped.mesh);
+            }
+        }
+        meshes.extend(zone.unlisted_skips.iter().map(|skips| &skips.mesh));
+    }
+
+    meshes.retain(|mesh| !higuma_model::secret_updates(snapshot, mesh).is_empty());
+    meshes.into_iter().cloned().collect()
 }
 
 /// Returns the reason if a zone is not expected to receive changes.

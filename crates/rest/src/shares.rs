@@ -5,10 +5,10 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 
-use axum::body::{Body, Bytes, HttpBody as _, to_bytes};
+use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::response::Response;
 use futures::{StreamExt as _, stream};
-use higuma_serve::{Budget, Permit, Turns, run_blocking};
+use higuma_serve::{Budget, Turns, run_blocking};
 use http::StatusCode;
 
 use crate::error::ApiError;
@@ -75,7 +75,7 @@ impl Shares {
         let bytes = to_bytes(body, UNSENT_BYTES).await.map_err(|_| unavailable())?;
         let permit = self.unsent.try_acquire(user, bytes.len()).ok_or_else(unavailable)?;
 
-        let body = Bytes::from_owner(ChargedBody { bytes, _permit: permit });
+        let body = permit.attach(bytes);
         Ok(Response::from_parts(parts, Body::from(body)))
     }
 
@@ -90,7 +90,7 @@ impl Shares {
             async move {
                 let bytes = turns.run_blocking(&user, events.next()).await?.ok()?;
                 let permit = unsent.try_acquire(&user, bytes.len())?;
-                Some((Bytes::from_owner(ChargedBody { bytes, _permit: permit }), events))
+                Some((permit.attach(bytes), events))
             }
         });
         Body::from_stream(events.map(Ok::<_, Infallible>))
@@ -101,18 +101,6 @@ impl Shares {
 pub(crate) async fn off_workers(handler: impl Future<Output = Response>) -> Response {
     let mut handler = pin!(handler);
     poll_fn(|context| run_blocking(|| handler.as_mut().poll(context))).await
-}
-
-/// A body that is charged until the connection has written it.
-struct ChargedBody {
-    bytes: Bytes,
-    _permit: Permit,
-}
-
-impl AsRef<[u8]> for ChargedBody {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
 }
 
 #[cfg(test)]

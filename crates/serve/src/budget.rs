@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use axum::body::Bytes;
+
 /// A number of units (bytes, streams, connections) shared by named clients.
 ///
 /// A client may hold at most seven eighths of what the other clients leave free. One large service
@@ -52,6 +54,24 @@ impl Budget {
 
     fn accounts(&self) -> MutexGuard<'_, Accounts> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Permit {
+    /// Keeps the units until the last part of `bytes` is dropped. For a response, that is once it has been sent.
+    pub fn attach(self, bytes: Bytes) -> Bytes {
+        struct ChargedBytes {
+            bytes: Bytes,
+            _permit: Permit,
+        }
+
+        impl AsRef<[u8]> for ChargedBytes {
+            fn as_ref(&self) -> &[u8] {
+                &self.bytes
+            }
+        }
+
+        Bytes::from_owner(ChargedBytes { bytes, _permit: self })
     }
 }
 

@@ -15,6 +15,9 @@ use serde::de::DeserializeOwned;
 
 const MEDIA_TYPE: &str = "application/json";
 
+/// The most values in a request. A parsed one can take a kilobyte. Two versions of the largest resource have fewer.
+pub const MAX_JSON_VALUES: usize = 200_000;
+
 /// A JSON body, as an extractor or a response. Requests are subject to axum's `DefaultBodyLimit`.
 #[derive(Debug, Clone)]
 pub struct Json<T>(pub T);
@@ -26,6 +29,8 @@ pub enum JsonRejection {
     ContentType,
     #[error("{}", .0.body_text())]
     Body(#[from] BytesRejection),
+    #[error("the body has more than {MAX_JSON_VALUES} values")]
+    TooManyValues,
     #[error("invalid JSON body: {0}")]
     Invalid(#[from] serde_path_to_error::Error<serde_json::Error>),
     #[error("invalid JSON body: {0}")]
@@ -42,11 +47,33 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
         }
 
         let body = Bytes::from_request(request, state).await?;
+        if count_json_values(&body) > MAX_JSON_VALUES {
+            return Err(JsonRejection::TooManyValues);
+        }
+
         let mut parser = serde_json::Deserializer::from_slice(&body);
         let value = serde_path_to_error::deserialize(&mut parser)?;
         parser.end().map_err(JsonRejection::TrailingData)?;
         Ok(Self(value))
     }
+}
+
+/// Returns a bound on the number of values within a JSON text, without parsing it.
+pub fn count_json_values(json: &[u8]) -> usize {
+    let mut values = 0;
+    let mut is_in_string = false;
+    let mut bytes = json.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => {
+                bytes.next();
+            }
+            b'"' => is_in_string = !is_in_string,
+            b',' | b'[' | b'{' if !is_in_string => values += 1,
+            _ => {}
+        }
+    }
+    values
 }
 
 fn is_json(headers: &HeaderMap) -> bool {
@@ -71,6 +98,7 @@ impl IntoResponse for JsonRejection {
         let status = match &self {
             Self::ContentType => StatusCode::UNSUPPORTED_MEDIA_TYPE,
             Self::Body(rejection) => rejection.status(),
+            Self::TooManyValues => StatusCode::PAYLOAD_TOO_LARGE,
             Self::Invalid(_) | Self::TrailingData(_) => StatusCode::BAD_REQUEST,
         };
         (status, self.to_string()).into_response()
@@ -99,6 +127,17 @@ mod tests {
             let object = json!({key: "1"});
             assert_eq!(extract(MEDIA_TYPE, &object.to_string()).await, Ok(object));
         }
+    }
+
+    #[test]
+    fn counts_values_outside_strings() {
+        assert_eq!(count_json_values(br#"{"a": [1, 2], "b": "\",[{\\", "c": 3}"#), 5);
+    }
+
+    #[tokio::test]
+    async fn rejects_too_many_values() {
+        let list = format!("[{}0]", "0,".repeat(MAX_JSON_VALUES));
+        assert_eq!(extract(MEDIA_TYPE, &list).await, Err(StatusCode::PAYLOAD_TOO_LARGE));
     }
 
     #[tokio::test]

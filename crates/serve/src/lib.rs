@@ -37,7 +37,7 @@ pub use coarse::coarse_deadline;
 pub use connections::Connections;
 pub use diagnostics::{Metrics, Readiness};
 pub use http::{HttpServer, Peer};
-pub use json::{Json, JsonRejection};
+pub use json::{Json, JsonRejection, MAX_JSON_VALUES, count_json_values};
 pub use log_limiter::LogRateLimiter;
 pub use poll::poll_files;
 pub use rest::{Https, RestListeners};

@@ -9,8 +9,9 @@ use crate::dataplane::DataplaneClaims;
 use crate::validity::Validity;
 
 const NAME_SEPARATOR: &str = "/dataplane/";
-/// A query item without a value. Older versions reject such a certificate rather than ignore the restriction.
+/// Query items without a value. Older versions reject such a certificate rather than ignore the restriction.
 const STRICT_TAGS: &str = "strict-tags";
+const STRICT_LABELS: &str = "strict-labels";
 
 /// Builds the certificate URI for a proxy and its allowed tag values. See
 /// [`DataplaneClaims::strict_tags`].
@@ -23,8 +24,10 @@ pub fn dataplane_uri(
     let values = |(tag, values): (&String, &Vec<String>)| {
         values.iter().map(|value| format!("{tag}={value}")).collect::<Vec<_>>()
     };
-    let strict = strict_tags.then(|| STRICT_TAGS.to_owned());
-    let query: Vec<_> = tags.iter().flat_map(values).chain(strict).collect();
+    let mut query: Vec<_> = tags.iter().flat_map(values).collect();
+    if strict_tags {
+        query.extend([STRICT_TAGS, STRICT_LABELS].map(str::to_owned));
+    }
     let separator = if query.is_empty() { "" } else { "?" };
     format!("{PROXY_URI_PREFIX}{mesh}{NAME_SEPARATOR}{name}{separator}{}", query.join("&"))
 }
@@ -40,7 +43,8 @@ impl DataplaneClaims {
             return None;
         }
         let mut tags = BTreeMap::<String, Vec<String>>::new();
-        for pair in query.split('&').filter(|pair| !pair.is_empty() && *pair != STRICT_TAGS) {
+        for pair in query.split('&').filter(|pair| !["", STRICT_TAGS, STRICT_LABELS].contains(pair))
+        {
             let (tag, value) = pair.split_once('=')?;
             tags.entry(tag.to_owned()).or_default().push(value.to_owned());
         }
@@ -49,6 +53,7 @@ impl DataplaneClaims {
             mesh: mesh.to_owned(),
             tags,
             strict_tags: query.split('&').any(|item| item == STRICT_TAGS),
+            strict_labels: query.split('&').any(|item| item == STRICT_LABELS),
             kind: String::new(),
             workload: String::new(),
             validity: Validity { exp: expires_at, nbf: 0, iat: 0, jti: serial },
@@ -70,6 +75,7 @@ mod tests {
             let claims = DataplaneClaims::from_certificate(&uris, "0a".to_owned(), 7).unwrap();
             assert_eq!((&*claims.mesh, &*claims.name, &claims.tags), ("shop", "web-1", &tags));
             assert_eq!(claims.strict_tags, strict);
+            assert_eq!(claims.strict_labels, strict);
             assert_eq!((claims.validity.exp, &*claims.validity.jti), (7, "0a"));
         }
         for uri in [

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use higuma_model::labels::NAMESPACE;
+use higuma_model::labels::{self, NAMESPACE};
 use higuma_model::spec::{Dataplane, PROTOCOL_TAG, ZONE_TAG};
 use higuma_model::{Key, Labels};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -18,6 +18,17 @@ const DATAPLANE: &str = "dataplane";
 /// part of an identity.
 const IMPLICIT_TAGS: [&str; 2] = [ZONE_TAG, PROTOCOL_TAG];
 
+/// Labels that the control plane sets or verifies, along with those that start with [`RESERVED_LABELS`].
+const COMPUTED_LABELS: [&str; 6] = [
+    labels::DISPLAY_NAME,
+    labels::ENV,
+    labels::MESH,
+    labels::ORIGIN,
+    labels::PROXY_TYPE,
+    labels::ZONE,
+];
+const RESERVED_LABELS: &str = "higuma.io/";
+
 /// The claims of a dataplane token, with Kuma's names. An empty claim is unrestricted, except for
 /// the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +43,9 @@ pub struct DataplaneClaims {
     /// Requires every tag in `tags` on every inbound, and forbids all others except zone and protocol. Not in Kuma.
     #[serde(rename = "StrictTags", default, skip_serializing_if = "std::ops::Not::not")]
     pub strict_tags: bool,
+    /// Forbids labels that are not among `tags`. It is issued with `strict_tags`, but earlier credentials lack it.
+    #[serde(rename = "StrictLabels", default, skip_serializing_if = "std::ops::Not::not")]
+    pub strict_labels: bool,
     #[serde(rename = "Type", default)]
     pub kind: String,
     #[serde(rename = "Workload", default)]
@@ -65,6 +79,15 @@ pub enum ClaimMismatch {
     UnlistedTag(String),
     #[error("the credential has strict tags and requires tag {0:?} on every inbound")]
     PartlyTagged(String),
+    #[error(
+        "the credential restricts {label:?} to {allowed:?}, but the proxy's label is {actual:?}"
+    )]
+    Label { label: String, allowed: Vec<String>, actual: String },
+    #[error(
+        "the credential has strict tags and does not list label {0:?}: remove the label, or issue \
+         the credential with a --tag of that name (--workload for {WORKLOAD})"
+    )]
+    UnlistedLabel(String),
     #[error("the credential is for zone {0:?}, not {1:?}")]
     Zone(String, String),
     #[error("the credential has scope {0:?}, which does not include {1}")]
@@ -138,6 +161,32 @@ impl DataplaneClaims {
         if !self.workload.is_empty() && self.workload != workload {
             return Err(ClaimMismatch::Workload(self.workload.clone(), workload.to_owned()));
         }
+        self.check_labels(labels)
+    }
+
+    /// Labels select a proxy into MeshServices and MeshIdentities, so they are restricted like tags.
+    fn check_labels(&self, labels: &Labels) -> Result<(), ClaimMismatch> {
+        for (label, actual) in labels {
+            let is_computed =
+                COMPUTED_LABELS.contains(&label.as_str()) || label.starts_with(RESERVED_LABELS);
+            if is_computed || label == WORKLOAD && !self.workload.is_empty() {
+                continue;
+            }
+
+            match self.tags.get(label) {
+                Some(allowed) if !allowed.contains(actual) => {
+                    return Err(ClaimMismatch::Label {
+                        label: label.clone(),
+                        allowed: allowed.clone(),
+                        actual: actual.clone(),
+                    });
+                }
+                None if self.strict_labels => {
+                    return Err(ClaimMismatch::UnlistedLabel(label.clone()));
+                }
+                Some(_) | None => {}
+            }
+        }
         Ok(())
     }
 }
@@ -162,12 +211,39 @@ mod tests {
             mesh: "default".to_owned(),
             tags: BTreeMap::new(),
             strict_tags: false,
+            strict_labels: false,
             kind: String::new(),
             workload: String::new(),
             validity: Validity::new(Timestamp(0), 60).unwrap(),
         };
         change(&mut claims);
         claims
+    }
+
+    #[test]
+    fn claims_restrict_labels() {
+        let document = dataplane("web-1").tag("kuma.io/service", "web").inbound(80).document();
+        let spec: Dataplane = serde_json::from_value(document.spec.clone().into()).unwrap();
+        let allows = |claims: &DataplaneClaims, label: &str, value: &str| {
+            let labels = Labels::from([(label.to_owned(), value.to_owned())]);
+            claims.check_dataplane(&document.key(), &labels, &spec).is_ok()
+        };
+
+        let mut claims = token(|claims| {
+            claims.tags.insert("kuma.io/service".to_owned(), vec!["web".to_owned()]);
+        });
+        assert!(allows(&claims, "kuma.io/service", "web"));
+        assert!(!allows(&claims, "kuma.io/service", "pay"));
+        assert!(allows(&claims, WORKLOAD, "billing"));
+
+        claims.strict_labels = true;
+        assert!(!allows(&claims, WORKLOAD, "billing"));
+        assert!(!allows(&claims, "app", "pay"));
+        assert!(allows(&claims, labels::ZONE, "east"));
+        assert!(allows(&claims, labels::SILENT, "true"));
+
+        claims.workload = "billing".to_owned();
+        assert!(allows(&claims, WORKLOAD, "billing"));
     }
 
     #[test]

@@ -209,6 +209,7 @@ fn zone_verifies_without_private_key() {
         mesh: "shop".to_owned(),
         tags: BTreeMap::from([("kuma.io/service".to_owned(), vec!["web".to_owned()])]),
         strict_tags: false,
+        strict_labels: false,
         kind: String::new(),
         workload: String::new(),
         validity: claims().validity,

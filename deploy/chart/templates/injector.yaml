@@ -67,6 +67,16 @@ webhooks:
     rules:
       - {apiGroups: [kuma.io], apiVersions: [v1alpha1], resources: ["*"], operations: [CREATE, UPDATE]}
       - {apiGroups: [kuma.io], apiVersions: [v1alpha1], resources: [meshes], operations: [DELETE]}
+    matchConditions:
+      - name: is-no-permission
+        expression: '!(request.kind.kind in ["MeshTrafficPermission", "TrafficPermission"])'
+  # A denial must get through while the injectors are down or busy. The control plane validates it again.
+  - name: permissions.higuma.io
+    {{- template "higuma.webhook" }}
+    failurePolicy: Ignore
+    clientConfig: {service: {name: higuma-injector, namespace: {{ $namespace }}, path: /validate}}
+    rules:
+      - {apiGroups: [kuma.io], apiVersions: [v1alpha1], resources: [meshtrafficpermissions, trafficpermissions], operations: [CREATE, UPDATE]}
 {{- if eq .Values.controlPlane.mode "zone" }}
   # Only adds warnings.
   - name: workloads.higuma.io

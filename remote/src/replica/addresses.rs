@@ -1,6 +1,7 @@
 //! The addresses at which a proxy is reached within its zone. They must be unique: Envoy listens
 //! with SO_REUSEPORT, so two proxies on one address would split its connections at random.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use higuma_model::spec::Dataplane;
@@ -8,6 +9,27 @@ use higuma_model::{Document, Kind, Spec, check};
 
 /// An address and a port.
 pub(crate) type Address = (IpAddr, u16);
+
+/// The addresses that a proxy asks for.
+#[derive(Debug, Default)]
+pub(crate) struct AddressClaims {
+    /// See [`contestable`].
+    pub(crate) addresses: Vec<Address>,
+    pub(crate) services: BTreeSet<String>,
+}
+
+impl AddressClaims {
+    /// Returns whether a running proxy with the services `held` keeps this one from an address without proving that it
+    /// is there. Anyone can name an address, so that takes a credential for one of the same services.
+    pub(super) fn shares_service<'a>(&self, mut held: impl Iterator<Item = &'a str>) -> bool {
+        held.any(|service| self.services.contains(service))
+    }
+}
+
+/// Returns whether a proxy that connects from `source` is on the host that has `address`.
+pub(super) fn is_at(source: Option<IpAddr>, address: IpAddr) -> bool {
+    source.is_some_and(|source| source == address || source.is_loopback() && address.is_loopback())
+}
 
 /// Returns the advertised inbound addresses of a Dataplane. Ignores DNS names, and ingresses, which
 /// may advertise a shared load balancer.

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use higuma_model::spec::Presence;
+use higuma_model::spec::{Dataplane, Presence};
 use higuma_model::{Key, Kind, Snapshot};
 use tokio::time::Instant;
 
-use crate::replica::addresses::{Address, contestable, spec_addresses};
+use crate::replica::addresses::{Address, AddressClaims, contestable, spec_addresses};
 use crate::replica::connected::RegisterError;
 use crate::replica::peers::{Holder, ReplicaView};
 use crate::replica::process;
@@ -20,7 +20,7 @@ impl Zone {
         &self,
         proxy: &VerifiedProxy,
         instance: &str,
-    ) -> Result<Vec<Address>, RegisterError> {
+    ) -> Result<AddressClaims, RegisterError> {
         let (snapshot, key) = (self.store.snapshot(), proxy.key());
         // Checked first: a degraded replica's state may be stale, and only this error makes the agent try another.
         if self.is_degraded() && !proxy.is_registered(&snapshot) {
@@ -31,11 +31,14 @@ impl Zone {
         }
         let stored = snapshot.get(key).map(|stored| &stored.spec);
         let addresses = contestable(&proxy.document().unpack(), stored, proxy.principal().source());
+        let services = proxy.services().map(str::to_owned).collect();
+        let claims = AddressClaims { addresses, services };
+
         if let Some(replicas) = &self.replicas {
-            self.addresses.admit(&snapshot, &replicas.view(), (key, instance), &addresses)?;
+            self.addresses.admit(&snapshot, &replicas.view(), (key, instance), &claims)?;
         }
-        self.connected.admit(proxy.principal(), instance, &addresses)?;
-        Ok(addresses)
+        self.connected.admit(proxy.principal(), instance, &claims)?;
+        Ok(claims)
     }
 }
 
@@ -57,7 +60,7 @@ impl AddressIndex {
         snapshot: &Arc<Snapshot>,
         view: &ReplicaView,
         (key, instance): (&Key, &str),
-        addresses: &[Address],
+        claims: &AddressClaims,
     ) -> Result<(), RegisterError> {
         let now = Instant::now();
         let running = |key: &Key| {
@@ -69,9 +72,15 @@ impl AddressIndex {
         }
         let mut index = self.0.lock().expect("invariant: lock is not poisoned");
         index.update(snapshot);
-        for &(address, port) in addresses {
-            let holder = index.holders.get(&(address, port)).filter(|holder| *holder != key);
-            if let Some(holder) = holder.filter(|holder| running(holder).is_some()) {
+
+        let shares_service = |holder: &Key| {
+            let stored = snapshot.get(holder).and_then(|stored| stored.decode::<Dataplane>().ok());
+            holder.mesh() == key.mesh()
+                && stored.is_some_and(|stored| claims.shares_service(stored.services()))
+        };
+        for &(address, port) in &claims.addresses {
+            let Some(holder) = index.holders.get(&(address, port)) else { continue };
+            if holder != key && running(holder).is_some() && shares_service(holder) {
                 return Err(RegisterError::Address { address, port, holder: holder.clone() });
             }
         }
@@ -149,14 +158,19 @@ mod tests {
             let state = Arc::new(snapshot([first.clone(), presence(&first, control_plane)]));
             let index = AddressIndex::default();
             let admit = |document: &Document, process: &str| {
-                index
-                    .admit(&state, &view, (&document.key(), process), &addresses(document))
-                    .is_err()
+                let service = &document.spec["networking"]["inbound"][0]["tags"]["kuma.io/service"];
+                let services = [service.as_str().unwrap().to_owned()].into();
+                let claims = AddressClaims { addresses: addresses(document), services };
+                index.admit(&state, &view, (&document.key(), process), &claims).is_err()
             };
             assert!(!admit(&proxy("api-1", 8000).document(), "p"), "same process");
             assert_eq!(admit(&proxy("api-1", 8000).document(), "q"), is_taken, "same name");
             assert_eq!(admit(&proxy("api-2", 8000).document(), "q"), is_taken, "same address");
             assert!(!admit(&proxy("api-2", 8001).document(), "q"));
+
+            let pay = dataplane("pay-1").address("10.1.0.3").tag("kuma.io/service", "pay");
+            assert!(!admit(&pay.inbound(8000).document(), "q"), "another service");
+            assert!(!admit(&proxy("api-2", 8000).mesh("other").document(), "q"), "another mesh");
         }
     }
 }

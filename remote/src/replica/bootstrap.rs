@@ -10,7 +10,7 @@ use higuma_model::spec::SERVICE_TAG;
 use higuma_model::{Document, Key, MAX_RESOURCE_BYTES, Rejection, Resource, UniqueKeys, Violation};
 use higuma_rest::{Action, ApiError};
 use higuma_serve::axum::Router;
-use higuma_serve::axum::extract::{DefaultBodyLimit, Extension, Request, State};
+use higuma_serve::axum::extract::{DefaultBodyLimit, Extension, FromRequest as _, Request, State};
 use higuma_serve::axum::http::{HeaderMap, StatusCode};
 use higuma_serve::axum::middleware::{self, Next};
 use higuma_serve::axum::response::{IntoResponse, Response};
@@ -104,8 +104,17 @@ async fn serve_bootstrap(
     auth: RequestAuth,
     headers: HeaderMap,
     Extension(caller): Extension<Arc<Caller>>,
-    request: Result<Json<BootstrapBody>, JsonRejection>,
+    request: Request,
 ) -> Result<Json<Value>, ApiError> {
+    if !zone.start.is_open() {
+        return Err(not_ready());
+    }
+    let caught_up = zone.catch_up().await;
+    caught_up
+        .map_err(|error| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Not ready", error))?;
+
+    // A parsed body can take a hundred times its size, so nothing waits after this.
+    let request = Json::<BootstrapBody>::from_request(request, &()).await;
     let Json(request) = request.map_err(|error| match error {
         JsonRejection::Invalid(_) if error.to_string().contains("`instance`") => {
             ApiError::bad_request(KUMA_DP)
@@ -113,12 +122,6 @@ async fn serve_bootstrap(
         error => ApiError::bad_request(error.to_string()),
     })?;
     check_instance(&request.instance).map_err(ApiError::bad_request)?;
-    if !zone.start.is_open() {
-        return Err(not_ready());
-    }
-    let caught_up = zone.catch_up().await;
-    caught_up
-        .map_err(|error| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Not ready", error))?;
     let Some(UniqueKeys(value)) = request.dataplane.xor(request.zone_ingress) else {
         return Err(ApiError::bad_request(
             "exactly one of dataplane, zoneIngress and zoneEgress is required",

@@ -3,12 +3,13 @@
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use higuma_api::rejection::{ADDRESS_IN_USE, NAME_IN_USE, NOT_COVERED};
 use higuma_model::{Key, Kind, Timestamp};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use tokio::sync::watch;
 
-use crate::replica::addresses::{Address, addresses};
+use crate::replica::addresses::{Address, AddressClaims, addresses, is_at};
 use crate::replica::authn::Principal;
 use crate::replica::clock::ProxyClock;
 use crate::replica::degraded::DEGRADED;
@@ -118,12 +119,19 @@ impl ProxyTable {
         }
     }
 
-    /// Finds a proxy other than `key` that holds one of the addresses.
-    fn holder(&self, key: &Key, addresses: &[Address]) -> Option<(Address, &Key)> {
-        let existing = addresses.iter().filter_map(|address| {
-            Some((*address, self.addresses.get(&Claim::new(key, *address))?))
-        });
-        existing.into_iter().find(|(_, holder)| *holder != key)
+    /// Finds a proxy other than `key` that keeps it from one of the addresses.
+    fn holder(&self, key: &Key, claims: &AddressClaims) -> Option<(Address, &Key)> {
+        for &address in &claims.addresses {
+            let holder = self.addresses.get(&Claim::new(key, address));
+            let Some(holder) = holder.and_then(|holder| self.get(holder)) else { continue };
+
+            let holder = &holder.verified;
+            let is_there = is_at(holder.principal().source(), address.0);
+            if holder.key() != key && (is_there || claims.shares_service(holder.services())) {
+                return Some((address, holder.key()));
+            }
+        }
+        None
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
@@ -182,18 +190,16 @@ pub(crate) struct ConnectedProxies {
 /// The reason a proxy cannot register.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RegisterError {
-    #[error("{0} is held by another running proxy; stop that proxy first, or use a different name")]
+    #[error("{0} {NAME_IN_USE}; stop that proxy first, or use a different name")]
     NameInUse(Key),
     #[error(
-        "{0} is registered with tags or labels that this credential does not cover; use another \
-         name, or stop that proxy and delete its Dataplane first"
+        "{0} {NOT_COVERED}; use another name, or stop that proxy and delete its Dataplane first"
     )]
     NotCovered(Key),
     #[error("{DEGRADED}")]
     Degraded,
     #[error(
-        "port {port} of {address} belongs to {} ({holder}), which is running; stop that \
-         proxy first, or use a different port or address", holder.name()
+        "port {port} of {address} belongs to {} ({holder}), {ADDRESS_IN_USE}, or use a different port or address", holder.name()
     )]
     Address { address: IpAddr, port: u16, holder: Key },
     #[error(
@@ -220,26 +226,26 @@ impl ConnectedProxies {
         &self,
         caller: &Principal,
         instance: &str,
-        addresses: &[Address],
+        claims: &AddressClaims,
     ) -> Result<(), RegisterError> {
         let proxies = self.proxies.borrow();
         self.check_capacity(&proxies, caller.key())?;
-        admit(&proxies, caller, instance, addresses)
+        admit(&proxies, caller, instance, claims)
     }
 
     /// Adds a proxy until the guard is dropped, replacing an older stream of the same agent. A
-    /// leaving proxy stays leaving and holds nothing. `addresses` must be free.
+    /// leaving proxy stays leaving and holds nothing. The claimed addresses must be free.
     pub(crate) fn register(
         &self,
         mut proxy: ConnectedProxy,
-        addresses: &[Address],
+        claims: &AddressClaims,
     ) -> Result<ConnectionGuard, RegisterError> {
         let (key, stream) = (proxy.verified.key().clone(), proxy.stream);
         let mut admitted = Ok(());
         self.proxies.send_if_modified(|proxies| {
-            admitted = self.check_capacity(proxies, &key).and_then(|()| {
-                admit(proxies, proxy.verified.principal(), &proxy.instance, addresses)
-            });
+            admitted = self
+                .check_capacity(proxies, &key)
+                .and_then(|()| admit(proxies, proxy.verified.principal(), &proxy.instance, claims));
             if admitted.is_err() {
                 return false;
             }
@@ -275,7 +281,7 @@ impl ConnectedProxies {
     ) -> Result<(), RegisterError> {
         let mut result = Ok(());
         self.proxies.send_if_modified(|proxies| {
-            result = admit(proxies, caller, instance, &[]);
+            result = admit(proxies, caller, instance, &AddressClaims::default());
             if result.is_err() {
                 return false;
             }
@@ -337,7 +343,7 @@ fn admit(
     proxies: &ProxyTable,
     caller: &Principal,
     instance: &str,
-    addresses: &[Address],
+    claims: &AddressClaims,
 ) -> Result<(), RegisterError> {
     let key = caller.key();
     if let Some(existing) = proxies.get(key).filter(|existing| !existing.leaving) {
@@ -348,7 +354,7 @@ fn admit(
             return Err(RegisterError::NameInUse(key.clone()));
         }
     }
-    match proxies.holder(key, addresses) {
+    match proxies.holder(key, claims) {
         Some(((address, port), holder)) => {
             Err(RegisterError::Address { address, port, holder: holder.clone() })
         }
@@ -440,8 +446,9 @@ mod tests {
         proxies: &ConnectedProxies,
         proxy: ConnectedProxy,
     ) -> Result<ConnectionGuard, RegisterError> {
-        let addresses = proxy.addresses.clone();
-        proxies.register(proxy, &addresses)
+        let services = proxy.verified.services().map(str::to_owned).collect();
+        let claims = AddressClaims { addresses: proxy.addresses.to_vec(), services };
+        proxies.register(proxy, &claims)
     }
 
     #[test]
@@ -473,7 +480,8 @@ mod tests {
         let caller = Principal::for_test(key.clone(), None);
         let first = register(&proxies, proxy(1, "a")).unwrap();
         assert!(
-            proxies.admit(&caller, "b", &[]).is_err() && proxies.admit(&caller, "a", &[]).is_ok()
+            proxies.admit(&caller, "b", &AddressClaims::default()).is_err()
+                && proxies.admit(&caller, "a", &AddressClaims::default()).is_ok()
         );
         let Err(error) = register(&proxies, proxy(2, "b")) else {
             panic!("two agents registered one name")
@@ -522,6 +530,18 @@ mod tests {
     }
 
     #[test]
+    fn unproven_claim_locks_no_other_service_out() {
+        let proxies = ConnectedProxies::new(8);
+        let instance_of = |service: &str| {
+            let builder = dataplane(service).address("10.1.0.3").tag("kuma.io/service", service);
+            ConnectedProxy::new(1, service, builder.inbound(8000).document(), Timestamp(0))
+        };
+
+        let _evil = register(&proxies, instance_of("evil")).unwrap();
+        assert!(register(&proxies, instance_of("pay")).is_ok());
+    }
+
+    #[test]
     fn limit_rejects_new_proxies_but_allows_reconnects() {
         let proxies = ConnectedProxies::new(1);
         let named_proxy = |name: &str| {
@@ -535,7 +555,10 @@ mod tests {
         let (first, second) = (named_proxy("web-1"), named_proxy("web-2"));
         let _first = register(&proxies, first.clone()).unwrap();
         for error in [
-            proxies.admit(second.verified.principal(), "web-2", &[]).err().unwrap(),
+            proxies
+                .admit(second.verified.principal(), "web-2", &AddressClaims::default())
+                .err()
+                .unwrap(),
             register(&proxies, second).err().unwrap(),
         ] {
             assert!(

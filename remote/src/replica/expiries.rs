@@ -79,6 +79,7 @@ impl Cause {
 struct Subject<'a> {
     key: &'a Key,
     expiry: &'a Expiry,
+    credential: &'a SignedCredential,
     /// `None` if it is connected, and its credential expires soon.
     cause: Option<Cause>,
 }
@@ -89,13 +90,17 @@ impl Subject<'_> {
     }
 
     fn notice(&self, now: Timestamp) -> Option<CredentialNotice> {
-        let message = match self.cause {
+        let mut message = match self.cause {
             Some(Cause::Revoked) => self.expiry.message("is revoked"),
             Some(Cause::KeyDeleted) => {
                 self.expiry.message("was signed by a key that has been deleted")
             }
             Some(Cause::Expired) | None => self.expiry.warning(now)?,
         };
+        if self.may_serve() {
+            message = format!("{message} (ID {:.64})", self.credential.id());
+        }
+
         Some(CredentialNotice {
             mesh: self.key.proxy_scope().to_owned(),
             proxy: self.key.name().to_owned(),
@@ -205,13 +210,14 @@ impl Expiries {
                 all.push(Subject {
                     key,
                     expiry: &entry.credential.expiry,
+                    credential: &entry.credential,
                     cause: Some(entry.cause),
                 });
             }
         }
-        for (key, (expiry, _)) in &proxies.connected {
+        for (key, (expiry, credential)) in &proxies.connected {
             if expiry.is_due(now) {
-                all.push(Subject { key, expiry, cause: None });
+                all.push(Subject { key, expiry, credential, cause: None });
             }
         }
 

@@ -163,14 +163,14 @@ impl ProxyStream {
             })?;
         let document = verified.document().unpack();
         admit(&zone, &document)?;
-        let addresses = zone.admit(&verified, &instance).map_err(register_status)?;
+        let claims = zone.admit(&verified, &instance).map_err(register_status)?;
         inbound.charge_proxy(&key)?;
         inbound.charge_storage(&document)?;
         let resumed = !first.initial_resource_versions.is_empty();
         let starting = key.kind() == Kind::ZoneEgress && (!resumed || was_starting(&zone, &key));
         let mut proxy = ConnectedProxy::verified(random(), instance, verified.clone(), now());
         proxy.starting = starting;
-        let connection = zone.connected.register(proxy, &addresses).map_err(register_status)?;
+        let connection = zone.connected.register(proxy, &claims).map_err(register_status)?;
         tracing::info!(proxy = %key, "proxy connected");
         inbound.connected(&key);
         let proxy = describe(node, key, &zone);

@@ -135,6 +135,14 @@ impl VerifiedProxy {
         &self.uris
     }
 
+    /// Returns the services that the proxy's certificate names.
+    pub(super) fn services(&self) -> impl Iterator<Item = &str> {
+        self.uris.iter().filter_map(|uri| {
+            let (_mesh, service) = uri.strip_prefix("spiffe://")?.split_once('/')?;
+            Some(service)
+        })
+    }
+
     /// Returns whether `caller` could have registered this proxy, and so may act for it.
     pub(super) fn is_covered_by(&self, caller: &Principal) -> bool {
         let covers = || {

@@ -61,7 +61,7 @@ pub(crate) struct DataplaneTokenArgs {
     /// Restrict a tag to these values (repeatable)
     #[arg(long, value_name = "TAG=VALUE,…", value_parser = parse_tag)]
     pub(crate) tag: Vec<(String, Vec<String>)>,
-    /// Require each --tag on every inbound; forbid other tags
+    /// Require each --tag on every inbound; forbid other tags and labels
     ///
     /// The tags kuma.io/zone and kuma.io/protocol are always allowed.
     #[arg(long)]

@@ -66,6 +66,7 @@ pub(crate) async fn generate_dataplane_token(args: &DataplaneTokenArgs) -> Resul
         mesh: args.mesh.clone(),
         tags: tags.collect(),
         strict_tags: args.strict_tags,
+        strict_labels: args.strict_tags,
         kind: String::new(),
         workload: workload.unwrap_or_default().to_owned(),
         validity: validity(args.valid_for)?,

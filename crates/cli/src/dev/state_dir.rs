@@ -127,6 +127,7 @@ impl StateDir {
                 mesh: mesh.to_owned(),
                 tags: BTreeMap::new(),
                 strict_tags: false,
+                strict_labels: false,
                 kind: String::new(),
                 workload: String::new(),
                 validity: validity(Duration::from_hours(3650 * 24))?,

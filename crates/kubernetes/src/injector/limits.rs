@@ -6,21 +6,20 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use futures::TryStreamExt as _;
-use higuma_serve::axum::body::Body;
+use anyhow::Context as _;
+use futures::{TryStreamExt as _, stream};
+use higuma_serve::axum::body::{Body, Bytes, to_bytes};
 use higuma_serve::axum::extract::{Request, State};
 use higuma_serve::axum::http::StatusCode;
 use higuma_serve::axum::middleware::Next;
 use higuma_serve::axum::response::{IntoResponse as _, Response};
-use higuma_serve::{Peer, Turns};
+use higuma_serve::{MAX_JSON_VALUES, Peer, Turns, count_json_values};
 use serde::Deserialize;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::MAX_REVIEW_BYTES;
 
-/// A parsed value can take a kilobyte. Two versions of the largest resource have fewer.
-const MAX_VALUES: usize = 200_000;
 /// Nearly all reviews are smaller than these, and never wait for a larger one.
 const SMALL_BYTES: usize = 128 << 10;
 const SMALL_VALUES: usize = 8_000;
@@ -28,10 +27,12 @@ const SMALL_PER_ADDRESS: usize = 16;
 /// All namespaces share the API server's address, and even a small review can be slow to evaluate.
 const REVIEWS_PER_NAMESPACE: usize = 4;
 const THREADS_PER_ADDRESS: usize = 6;
-/// The size of all reviews in progress, before they are parsed.
+/// The size of all reviews in progress before they are parsed, and of their unsent responses.
 const MAX_BUFFERED_BYTES: usize = 64 << 20;
 /// What a review counts besides its body.
 const REQUEST_BYTES: usize = 16 << 10;
+/// How much of a response is handed to the connection at a time.
+const CHUNK_BYTES: usize = 16 << 10;
 
 pub(super) struct Limits {
     buffers: Mutex<Buffers>,
@@ -72,13 +73,16 @@ struct Buffer {
     bytes: usize,
     started: Instant,
     evicted: CancellationToken,
+    /// The part of the response that is still to be sent. An eviction frees it.
+    response: Bytes,
 }
 
 impl Buffers {
     /// Adds a review, and returns its ID.
     fn insert(&mut self, evicted: CancellationToken) -> u64 {
         self.last_id += 1;
-        self.by_id.insert(self.last_id, Buffer { bytes: 0, started: Instant::now(), evicted });
+        let buffer = Buffer { bytes: 0, started: Instant::now(), evicted, response: Bytes::new() };
+        self.by_id.insert(self.last_id, buffer);
         self.grow(self.last_id, REQUEST_BYTES);
         self.last_id
     }
@@ -97,6 +101,20 @@ impl Buffers {
             buffer.evicted.cancel();
             self.remove(id);
         }
+    }
+
+    fn set_response(&mut self, id: u64, response: Bytes) {
+        let Some(buffer) = self.by_id.get_mut(&id) else { return };
+        let growth = response.len().saturating_sub(buffer.bytes);
+        buffer.response = response;
+        self.grow(id, growth);
+    }
+
+    /// Returns a copy of the next part of a response, or `None` at its end.
+    fn next_chunk(&mut self, id: u64) -> anyhow::Result<Option<Vec<u8>>> {
+        let buffer = self.by_id.get_mut(&id).context("the review was evicted")?;
+        let length = buffer.response.len().min(CHUNK_BYTES);
+        Ok((length > 0).then(|| buffer.response.split_to(length).to_vec()))
     }
 
     fn remove(&mut self, id: u64) {
@@ -133,15 +151,31 @@ impl PendingReview {
         Ok(json)
     }
 
-    async fn handle(self, request: Request, next: Next) -> Response {
+    /// Keeps the review charged until its client has read the response.
+    async fn send(self, response: Response) -> Response {
+        let (parts, body) = response.into_parts();
+        let Ok(bytes) = to_bytes(body, MAX_BUFFERED_BYTES).await else {
+            return (StatusCode::PAYLOAD_TOO_LARGE, "the response is too large").into_response();
+        };
+        self.limits.buffers().set_response(self.id, bytes);
+
+        let chunks = stream::try_unfold(self, async |review| {
+            let chunk = review.limits.buffers().next_chunk(review.id)?;
+            anyhow::Ok(chunk.map(|chunk| (chunk, review)))
+        });
+        Response::from_parts(parts, Body::from_stream(chunks))
+    }
+
+    async fn handle(&self, request: Request, next: Next) -> Response {
         let (parts, body) = request.into_parts();
         let json = match self.read(body).await {
             Ok(json) => json,
             Err(error) => return (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
         };
-        let values = count_values(&json);
-        if values > MAX_VALUES {
-            let reason = format!("the review has more than {MAX_VALUES} values: split the object");
+        let values = count_json_values(&json);
+        if values > MAX_JSON_VALUES {
+            let reason =
+                format!("the review has more than {MAX_JSON_VALUES} values: split the object");
             return (StatusCode::PAYLOAD_TOO_LARGE, reason).into_response();
         }
 
@@ -169,7 +203,7 @@ pub(super) async fn enforce(
     let id = limits.buffers().insert(evicted.clone());
     let review = PendingReview { limits, id };
     match evicted.run_until_cancelled(review.handle(request, next)).await {
-        Some(response) => response,
+        Some(response) => review.send(response).await,
         None => (StatusCode::TOO_MANY_REQUESTS, "too many reviews are in progress; try again")
             .into_response(),
     }
@@ -192,29 +226,11 @@ fn namespace_of(json: &[u8]) -> Option<&str> {
     Some(review.request.namespace)
 }
 
-/// Returns a bound on the number of values within a JSON text, without parsing it.
-fn count_values(json: &[u8]) -> usize {
-    let mut values = 0;
-    let mut is_in_string = false;
-    let mut bytes = json.iter();
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'\\' => {
-                bytes.next();
-            }
-            b'"' => is_in_string = !is_in_string,
-            b',' | b'[' | b'{' if !is_in_string => values += 1,
-            _ => {}
-        }
-    }
-    values
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use futures::{StreamExt as _, stream};
+    use futures::StreamExt as _;
     use higuma_serve::axum::{Router, middleware};
     use tokio::task::JoinSet;
     use tokio::time::timeout;
@@ -248,6 +264,30 @@ mod tests {
         assert_eq!(limits.buffers().bytes, 0);
     }
 
+    #[tokio::test]
+    async fn unread_responses_give_way() {
+        const RESPONSE_BYTES: usize = 20 << 20;
+        let limits = Limits::new();
+        let layer = middleware::from_fn_with_state(limits.clone(), enforce);
+        let server: Router =
+            Router::new().fallback(async || vec![0_u8; RESPONSE_BYTES]).layer(layer);
+
+        let mut responses = Vec::new();
+        for _ in 0..10 {
+            responses.push(server.clone().oneshot(Request::new(Body::empty())).await.unwrap());
+        }
+
+        let mut complete = 0;
+        for response in responses {
+            if let Ok(body) = to_bytes(response.into_body(), usize::MAX).await {
+                assert_eq!(body.len(), RESPONSE_BYTES);
+                complete += 1;
+            }
+        }
+        assert_eq!(complete, MAX_BUFFERED_BYTES / RESPONSE_BYTES);
+        assert_eq!(limits.buffers().bytes, 0);
+    }
+
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn slow_reviews_of_a_namespace_block_no_other() {
         let release = Arc::new(std::sync::OnceLock::new());
@@ -274,10 +314,5 @@ mod tests {
         release.set(()).unwrap();
         reviews.join_all().await;
         assert_eq!(first, Ok(StatusCode::OK));
-    }
-
-    #[test]
-    fn counts_values_outside_strings() {
-        assert_eq!(count_values(br#"{"a": [1, 2], "b": "\",[{\\", "c": 3}"#), 5);
     }
 }

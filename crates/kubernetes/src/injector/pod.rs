@@ -19,6 +19,10 @@ use crate::token::AUDIENCE;
 const SIDECAR: &str = "kuma-sidecar";
 const INIT: &str = "kuma-init";
 const PROXY_UID: u32 = 5678;
+/// Injection adds a hook to each container, however small that is.
+const MAX_CONTAINERS: usize = 256;
+/// The values of a ContainerPatch are JSON within strings, and take up to 500 times their size once parsed.
+const MAX_PATCH_BYTES: usize = 128 << 10;
 const MOUNT: &str = "/run/higuma";
 const CA_ANNOTATION: &str = "higuma.io/control-plane-ca";
 const DATAPLANE_ANNOTATION: &str = "higuma.io/dataplane";
@@ -192,6 +196,11 @@ impl Injection<'_> {
     /// # Errors
     /// Fails if the pod cannot work in the mesh as it is declared.
     pub(crate) fn apply(&self, original: &Value) -> Result<(Value, Vec<String>)> {
+        ensure!(
+            containers(original).count() <= MAX_CONTAINERS,
+            "a pod in the mesh can have at most {MAX_CONTAINERS} containers"
+        );
+
         let mut pod = original.clone();
         if containers(original).any(|container| container["name"] == SIDECAR) {
             return Ok((pod, Vec::new()));
@@ -385,7 +394,10 @@ fn operations(list: &Value) -> Result<Vec<json_patch::PatchOperation>> {
 }
 
 /// Validates a ContainerPatch.
-pub(super) fn check_patch(patch: &Value) -> Result<()> {
+pub(crate) fn check_patch(patch: &Value) -> Result<()> {
+    let bytes = patch["spec"].to_string().len();
+    ensure!(bytes <= MAX_PATCH_BYTES, "the spec has {bytes} bytes; the limit is {MAX_PATCH_BYTES}");
+
     ["initPatch", "sidecarPatch"]
         .into_iter()
         .try_for_each(|field| operations(&patch["spec"][field]).context(field).map(drop))

@@ -1,5 +1,5 @@
 use super::*;
-use crate::injector::pod::{Injection, Settings};
+use crate::injector::pod::{Injection, Settings, check_patch};
 
 /// Injects a pod with one container, after merging `changes` into both.
 fn inject(changes: &Value, container: &Value) -> anyhow::Result<(Value, Vec<String>)> {
@@ -80,10 +80,23 @@ fn pod_that_cannot_work_in_the_mesh_is_rejected() {
             "the limit is 32768",
         ),
         (&annotated("kuma.io/sidecar-env-vars", &"A=1;".repeat(65)), &none, "at most 64"),
+        (&json!({"spec": {"containers": vec![json!({}); 257]}}), &none, "at most 256 containers"),
     ] {
         let actual = format!("{:#}", inject(changes, container).unwrap_err());
         assert!(actual.contains(error), "{actual}");
     }
+}
+
+#[test]
+fn large_container_patch_is_not_parsed() {
+    let patch = |items: usize| {
+        let value = json!(vec![[0]; items]).to_string();
+        json!({"spec": {"sidecarPatch": [{"op": "add", "path": "/args", "value": value}]}})
+    };
+
+    check_patch(&patch(100)).unwrap();
+    let error = check_patch(&patch(100_000)).unwrap_err().to_string();
+    assert!(error.contains("the limit is 131072"), "{error}");
 }
 
 #[test]

@@ -1,12 +1,14 @@
 //! The one place that decides whether the author of a document may use what it names (ADR 0112).
 
+use std::cell::LazyCell;
+
 use higuma_policy::capability::Requirement;
 use higuma_policy::identity::{ANY_ZONE, MeshTrust};
 use higuma_policy::kinds::hash_tables;
 use higuma_policy::{Capabilities, Capability, PolicyRole};
 
 use super::{Admission, Rejection};
-use crate::external::{ca_key_users, is_ca_key};
+use crate::external::{CaSecrets, ca_key_users};
 use crate::quota::{Metric, QuotaScope, Quotas, quota_remedy, tenant_namespace};
 use crate::violation::{Violation, Violations, excerpt, path};
 use crate::{Document, Key, Kind, Labels, Resource, Spec, labels, policy_scope};
@@ -165,13 +167,16 @@ impl Admission<'_> {
 
     /// Nobody can send the key of a CA or a token signing key to proxies, not even an administrator.
     fn check_names_no_ca_key(&self, resource: &Resource) -> Result<(), Rejection> {
+        let mesh = resource.key.mesh();
+        let cas = LazyCell::new(|| CaSecrets::of_mesh(self.snapshot, mesh));
+
         let mut violations = Violations::default();
         for required in resource.key.kind().requirements(&resource.spec) {
             let Some(name) = required.text.filter(|_| required.capability == Capability::Secrets)
             else {
                 continue;
             };
-            if is_ca_key(self.snapshot, resource.key.mesh(), &name) {
+            if cas.is_private(self.snapshot, mesh, &name) {
                 let reason = format!(
                     "the Secret {} belongs to a CA or to the control plane, and is never sent to \
                      proxies: use a Secret with a key of its own",

@@ -2,16 +2,24 @@
 
 use higuma_policy::identity::{Identities, MeshIdentity};
 use higuma_policy::services::Source;
+use serde::Deserialize;
 
 use super::{Admission, Rejection};
-use crate::spec::{Mesh, MtlsProgress};
+use crate::spec::{Mesh, Mtls, MtlsProgress};
 use crate::transaction::Check;
 use crate::{Key, Kind, Snapshot, Spec};
 
 /// Returns the CAs of a mesh that users provide: each backend's name, certificate and private key.
 pub(crate) fn provided_cas(state: &Snapshot, mesh: &str) -> Vec<(String, [Source; 2])> {
-    let spec = state.get(&Key::mesh_resource(mesh)).and_then(|it| it.decode::<Mesh>().ok()?.mtls);
-    let backends = spec.into_iter().flat_map(|mtls| mtls.backends);
+    /// Skips the other fields of a Mesh, which can be large.
+    #[derive(Deserialize)]
+    struct MtlsOnly {
+        mtls: Option<Mtls>,
+    }
+
+    let json = state.get(&Key::mesh_resource(mesh)).and_then(|stored| stored.spec.json());
+    let mtls = json.and_then(|json| serde_json::from_str::<MtlsOnly>(json).ok()?.mtls);
+    let backends = mtls.into_iter().flat_map(|mtls| mtls.backends);
     let backends = backends.filter_map(|backend| Some((backend.provided()?, backend.name)));
     let identities = state.identities(mesh).0.into_iter();
     let identities =

@@ -12,9 +12,9 @@ use super::{
 };
 use crate::address::{advertise_error, advertised_addresses};
 use crate::document::Document;
-use crate::external::secret_audiences;
+use crate::external::secret_audience;
 use crate::kind::Scope;
-use crate::resource::{Audience, Labels, labels};
+use crate::resource::{Labels, labels};
 use crate::schema::canonical_spec;
 use crate::spec::{Dataplane, Mesh, ZoneEgress, ZoneIngress};
 use crate::transaction::{Check, Draft, Operation};
@@ -86,8 +86,7 @@ impl Admission<'_> {
         }
         let mut draft = self.role.draft_with(key.clone(), &document.labels, spec);
         if key.kind() == Kind::Secret {
-            let needed = secret_audiences(self.snapshot, key.mesh()).remove(key.name());
-            draft.audience = needed.unwrap_or(Audience::None);
+            draft.audience = secret_audience(self.snapshot, &key);
             // Answering "unchanged" would confirm a guess to a user who cannot read the Secret.
             if self.principal != Principal::Administrator {
                 let revision = format!("{:016x}", self.id.random);

@@ -26,6 +26,11 @@ const IDENTITIES_PER_SUBSET: usize = 3;
 /// The global indexes a zone's inbounds to inspect it, and to check a change.
 const INBOUND_BYTES: u64 = 2 << 10;
 
+/// An outbound is small, but converting it for KDS takes as long as for this many bytes of other fields.
+const OUTBOUND_BYTES: u64 = 256;
+/// As many outbounds as ordinary proxies have count only with their size.
+const FREE_OUTBOUNDS: usize = 128;
+
 /// A subset of `*` is one of every service.
 const WILDCARD_SUBSET_WEIGHT: usize = 32;
 
@@ -103,11 +108,12 @@ pub(crate) fn is_copy(resource: &Resource) -> bool {
 
 fn dataplane_charges(resource: &Resource, mut common: Vec<Item>) -> Vec<Charge> {
     let mesh = resource.key.mesh();
-    let Networking { inbound, gateway } = parse::<Dataplane>(resource).networking;
+    let networking = parse::<Dataplane>(resource).networking;
 
-    let padding = (inbound.len() as u64 * INBOUND_BYTES).saturating_sub(stored_bytes(resource));
+    let padding = networking.min_bytes().saturating_sub(stored_bytes(resource));
     common.push(Item::Amount(Metric::Storage, padding));
 
+    let Networking { inbound, gateway, .. } = networking;
     let mut with_services = common.clone();
     for Tagged { tags, .. } in &inbound {
         with_services.push(Item::distinct(Metric::Services, (mesh, tags.get(SERVICE_TAG))));
@@ -222,8 +228,8 @@ fn common_items(resource: &Resource) -> Vec<Item> {
 fn zone_items(resource: &Resource) -> Vec<Item> {
     let mut min_bytes = MIN_ZONE_BYTES;
     if resource.key.kind() == Kind::Dataplane {
-        let inbounds = parse::<Dataplane<IgnoredAny>>(resource).networking.inbound.len();
-        min_bytes = min_bytes.max(inbounds as u64 * INBOUND_BYTES);
+        let networking = parse::<Dataplane<IgnoredAny>>(resource).networking;
+        min_bytes = min_bytes.max(networking.min_bytes());
     }
 
     let padding = min_bytes.saturating_sub(stored_bytes(resource));
@@ -272,7 +278,16 @@ struct Dataplane<T: Default = Tagged> {
 #[serde(default)]
 struct Networking<T: Default> {
     inbound: Vec<T>,
+    outbound: Vec<IgnoredAny>,
     gateway: Option<T>,
+}
+
+impl<T: Default> Networking<T> {
+    /// Returns the least `storage` that the Dataplane counts as.
+    fn min_bytes(&self) -> u64 {
+        let charged_outbounds = self.outbound.len().saturating_sub(FREE_OUTBOUNDS);
+        self.inbound.len() as u64 * INBOUND_BYTES + charged_outbounds as u64 * OUTBOUND_BYTES
+    }
 }
 
 /// An inbound, a gateway, or an entry of `availableServices`.

@@ -230,3 +230,19 @@ fn global_keeps_no_accounts_for_the_services_of_a_zone() {
     proxy.key = crate::policy_scope::zone_copy_key(&proxy.key, "east");
     assert_eq!(scopes(&proxy), [QuotaScope::Zone]);
 }
+
+#[test]
+fn many_outbounds_count_as_more_than_their_size() {
+    let mut proxy = dataplane("web").label(labels::NAMESPACE, "shop").tag("kuma.io/service", "web");
+    for port in 1..=10_000 {
+        proxy = proxy.outbound(port, "api");
+    }
+    let proxy = proxy.inbound(80).resource(Owner::zone("east"), 1);
+
+    let mut ledger = Ledger::default();
+    for _ in 0..13 {
+        ledger.charge(Quotas::DEFAULT, Principal::Proxy, None, &proxy).unwrap();
+    }
+    let error = ledger.charge(Quotas::DEFAULT, Principal::Proxy, None, &proxy).unwrap_err();
+    assert!(error.to_string().contains("storage quota"), "{error}");
+}

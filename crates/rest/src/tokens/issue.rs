@@ -152,7 +152,16 @@ fn dataplane_claims(request: DataplaneTokenRequest) -> Result<DataplaneClaims, A
     }
     let validity =
         validator.finish(if valid_for.is_empty() { DEFAULT_VALIDITY } else { &valid_for })?;
-    Ok(DataplaneClaims { name, mesh, tags, strict_tags, kind, workload, validity })
+    Ok(DataplaneClaims {
+        name,
+        mesh,
+        tags,
+        strict_tags,
+        strict_labels: strict_tags,
+        kind,
+        workload,
+        validity,
+    })
 }
 
 pub(super) async fn read_request<T: DeserializeOwned>(

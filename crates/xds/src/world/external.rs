@@ -1,12 +1,11 @@
 //! Servers outside the mesh. With a zone egress, their services have the egresses as instances.
 
-use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use higuma_meter::Steps;
 use higuma_model::spec::{EGRESS_IDENTITY, PROTOCOL_TAG, SERVICE_TAG, Tags, ZONE_TAG};
-use higuma_model::{Backing, Key, Kind, holds_ca_key, is_internal_secret};
+use higuma_model::{Backing, CaSecrets, Key, Kind, is_internal_secret, unusable_secret};
 use higuma_policy::services::{ExternalEndpoint, ExternalServers, Origination, Pem, Source};
 use higuma_policy::{Destination, PolicyRole, Protocol, Selection, Services as _};
 use rustls::RootCertStore;
@@ -43,8 +42,7 @@ pub(super) struct ExternalCache {
     /// For selecting the policies of ExternalServices.
     steps: Steps,
     permissions: PermissionCache,
-    /// Whether each Secret has the key of a CA.
-    ca_keys: HashMap<String, bool>,
+    ca_secrets: Option<CaSecrets>,
     /// The certificates of each CA bundle, or `None` if it has anything else.
     bundles: HashMap<Pem, Option<Pem>>,
 }
@@ -54,7 +52,7 @@ impl Default for ExternalCache {
         Self {
             steps: MATCHING_STEPS,
             permissions: PermissionCache::default(),
-            ca_keys: HashMap::new(),
+            ca_secrets: None,
             bundles: HashMap::new(),
         }
     }
@@ -248,27 +246,26 @@ impl MeshWorld {
         routing.is_some_and(|routing| routing.default_forbid_mesh_external_service_access)
     }
 
-    fn is_ca_key(&self, secret: &str) -> bool {
+    fn ca_secrets(&self) -> CaSecrets {
         let mtls = self.spec.iter().flat_map(|mesh| &mesh.mtls);
         let backends = mtls.flat_map(|mtls| &mtls.backends).filter_map(|it| it.provided());
         let identities = self.stored_identities.values().filter_map(|(_, it)| it.provided_ca());
-
-        let content = self.secrets.get(secret).map_or(&[][..], |Pem(pem)| pem);
-        backends.chain(identities).any(|sources| holds_ca_key(&sources, secret, content))
+        CaSecrets::new(backends.chain(identities))
     }
 
     /// Reads the certificates and keys, and checks them as Envoy would. It would reject the whole update.
     fn load(
         &self,
         mesh: &str,
-        tls: &Origination<Source>,
+        sources: &Origination<Source>,
         cache: &mut ExternalCache,
     ) -> Result<Origination<Pem>, String> {
-        let ca_keys = RefCell::new(&mut cache.ca_keys);
+        let cas = &*cache.ca_secrets.get_or_insert_with(|| self.ca_secrets());
         let is_ca_key = |name: &str| {
-            *ca_keys.borrow_mut().entry(name.to_owned()).or_insert_with(|| self.is_ca_key(name))
+            let content = self.secrets.get(name).map_or(&[][..], |Pem(pem)| pem);
+            cas.holds_key(name, content)
         };
-        let mut tls = tls.load(|source| match source {
+        let mut tls = sources.load(|source| match source {
             Source::Inline(pem) => Ok(pem.clone()),
             Source::Secret(name) if is_internal_secret(&Key::new(Kind::Secret, mesh, name)) => {
                 Err(format!("the Secret {name} belongs to the control plane"))
@@ -283,22 +280,39 @@ impl MeshWorld {
                 .ok_or_else(|| format!("the Secret {name} does not exist")),
         })?;
 
-        if let Some(ca) = &mut tls.ca {
+        if let Some((ca, source)) = tls.ca.as_mut().zip(sources.ca.as_ref()) {
             let bundle = cache.bundles.entry(ca.clone()).or_insert_with_key(ca_bundle);
-            *ca = bundle.clone().ok_or("caCert is not a list of certificates in PEM")?;
+            *ca = bundle.clone().ok_or_else(|| {
+                unusable("caCert is not a list of certificates in PEM", &[source])
+            })?;
         }
-        if let Some([chain, key]) = &mut tls.client {
-            let certificates =
-                certificates(chain).ok_or("clientCert is not a certificate in PEM")?;
+        if let Some([chain, key]) = &mut tls.client
+            && let Some([chain_source, key_source]) = &sources.client
+        {
+            let certificates = certificates(chain).ok_or_else(|| {
+                unusable("clientCert is not a certificate in PEM", &[chain_source])
+            })?;
             *chain = encode_certificates(&certificates);
 
             let key = PrivateKeyDer::from_pem_slice(&key.0)
-                .map_err(|_| "clientKey is not a private key in PEM")?;
-            CertifiedKey::from_der(certificates, key, &rustls::crypto::ring::default_provider())
-                .map_err(|_| "clientKey does not belong to clientCert, or is too weak")?;
+                .map_err(|_| unusable("clientKey is not a private key in PEM", &[key_source]))?;
+            let provider = rustls::crypto::ring::default_provider();
+            if CertifiedKey::from_der(certificates, key, &provider).is_err() {
+                let reason = "clientKey does not belong to clientCert, or is too weak";
+                return Err(unusable(reason, &[chain_source, key_source]));
+            }
         }
         Ok(tls)
     }
+}
+
+/// Adds the Secrets among `sources` to a reason.
+fn unusable(reason: &str, sources: &[&Source]) -> String {
+    let names = BTreeSet::from_iter(sources.iter().filter_map(|source| source.secret()));
+
+    let mut parts = vec![reason.to_owned()];
+    parts.extend(names.into_iter().map(unusable_secret));
+    parts.join("; ")
 }
 
 /// Returns the certificates of a bundle, unless it has sections of another type.

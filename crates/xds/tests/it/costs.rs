@@ -266,7 +266,8 @@ fn owner_of_many_tags_loses_only_its_own_subsets_at_the_ingress() {
         assert_eq!(skipped(&configured), ["default"]);
 
         let clusters = &configured.config.clusters;
-        assert!(clusters.len() < 20_000);
+        // Envoy was measured to take 44 KiB for each.
+        assert!(clusters.len() * (44 << 10) < 512 << 20, "{} clusters", clusters.len());
         assert!(clusters.contains_key("api_evil_svc_80{mesh=default}"));
         assert!(clusters.contains_key("web{kuma.io/protocol=http,mesh=default}"));
 

@@ -65,6 +65,11 @@ impl SignedCredential {
         Ok(Self { expiry: Expiry { kind, name, at: verified.expires_at() }, verified, claims })
     }
 
+    /// Returns the ID by which the credential can be revoked.
+    pub(crate) fn id(&self) -> &str {
+        self.verified.id()
+    }
+
     /// Returns the reason the credential is currently invalid, if any.
     pub(crate) fn problem(&self, zone: &Zone) -> Option<TokenError> {
         self.verified.check(zone.trust(&zone.store.snapshot()), now()).err()

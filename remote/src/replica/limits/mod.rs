@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use higuma_model::MAX_RESOURCE_BYTES;
 use higuma_rest::ApiError;
-use higuma_serve::axum::body::HttpBody as _;
+use higuma_serve::axum::body::{Body, HttpBody as _, to_bytes};
 use higuma_serve::axum::extract::{Request, State};
 use higuma_serve::axum::http::StatusCode;
 use higuma_serve::axum::middleware::Next;
@@ -71,7 +71,7 @@ impl Limits {
     }
 }
 
-/// Middleware that charges a request's body and CPU time to its client, and adds an `Arc<Caller>` extension.
+/// Middleware that charges a request's body, CPU time and response to its client, and adds an `Arc<Caller>` extension.
 pub(crate) async fn charge(
     State(zone): State<Arc<Zone>>,
     request: Request,
@@ -79,22 +79,37 @@ pub(crate) async fn charge(
 ) -> Result<Response, ApiError> {
     let (mut parts, body) = request.into_parts();
     let caller = Arc::new(Caller::identify(&zone, &parts).await?);
+    let too_busy = || {
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Too many requests", out_of_memory(&caller))
+    };
+    let acquire = |bytes: usize| {
+        let permit = zone.limits.memory.try_acquire(&caller.client, bytes.max(MIN_CHARGE));
+        permit.ok_or_else(too_busy)
+    };
+
     let length = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
-    let bytes = length.unwrap_or(usize::MAX).clamp(MIN_CHARGE, MAX_CHARGE);
-    let _permit = match caller.denial() {
+    let bytes = length.unwrap_or(usize::MAX).min(MAX_CHARGE);
+    let request_permit = match caller.denial() {
         Some(denial) if bytes > SMALL_BYTES => return Err(denial.into()),
         Some(_) => None,
-        None => Some(zone.limits.memory.try_acquire(&caller.client, bytes).ok_or_else(|| {
-            ApiError::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "Too many requests",
-                out_of_memory(&caller),
-            )
-        })?),
+        None => Some(acquire(bytes)?),
     };
+
     parts.extensions.insert(caller.clone());
     let response = next.run(Request::from_parts(parts, body));
-    Ok(zone.limits.throttle.run(caller.payer(), response).await)
+    let response = zone.limits.throttle.run(caller.payer(), response).await;
+    drop(request_permit);
+
+    // A response can repeat the request, and its client can read it slowly.
+    let (parts, body) = response.into_parts();
+    let mut body = to_bytes(body, MEMORY_BYTES).await.map_err(|_| too_busy())?;
+    if body.len() > MIN_CHARGE {
+        if let Some(denial) = caller.denial() {
+            return Err(denial.into());
+        }
+        body = acquire(body.len())?.attach(body);
+    }
+    Ok(Response::from_parts(parts, Body::from(body)))
 }
 
 fn out_of_memory(caller: &Caller) -> String {

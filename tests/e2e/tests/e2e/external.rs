@@ -91,6 +91,14 @@ fn secret(name: &str, data: &str) -> Value {
     json!({"type": "Secret", "name": name, "data": base64::engine::general_purpose::STANDARD.encode(data)})
 }
 
+/// Returns an external service whose CA is in the Secret of the same name.
+fn service_with_ca(name: &str) -> Value {
+    let tls = json!({"enabled": true, "caCert": {"secret": name}});
+    let networking = json!({"address": "192.0.2.1:443", "tls": tls});
+    let tags = json!({"kuma.io/service": name});
+    json!({"type": "ExternalService", "name": name, "tags": tags, "networking": networking})
+}
+
 fn allow_web(name: &str, target: &Value) -> Value {
     let from = json!([{"targetRef": {"kind": "MeshService", "name": "web"}, "default": {"action": "Allow"}}]);
     json!({"type": "MeshTrafficPermission", "name": name, "spec": {"targetRef": target, "from": from}})
@@ -245,18 +253,51 @@ async fn wait_includes_the_secrets_of_new_services() -> Result<()> {
     let lab = Lab::loopback(topology.manifests(&[MTLS_MESH])).await?;
     let ca = Authority::new()?.0.pem();
 
-    // The global sends one Secret at a time, so the last arrives long after the services.
+    // The global sends the Secrets after the services.
     let mut documents = Vec::new();
     for number in 0..60 {
         let name = format!("partner-{number}");
-        let tls = json!({"enabled": true, "caCert": {"secret": name}});
         documents.push(secret(&name, &ca));
-        documents.push(
-            json!({"type": "ExternalService", "name": name, "tags": {"kuma.io/service": name},
-            "networking": {"address": "192.0.2.1:443", "tls": tls}}),
-        );
+        documents.push(service_with_ca(&name));
     }
     apply(&lab, &documents).await?;
+
+    let garbage = secret("partner-0", "garbage").to_string();
+    let output = lab.cli("apply --yes --wait -f -").stdin(&garbage).exits(5).await?;
+    output.assert_stderr("caCert is not a list of certificates");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn secrets_of_one_mesh_hold_up_no_other() -> Result<()> {
+    const SECRETS: u64 = 500;
+
+    let topology = Topology::new().globals(1).zone("east", 1).egress("east");
+    let lab = Lab::loopback(topology.manifests(&[MTLS_MESH])).await?;
+    let ca = Authority::new()?.0.pem();
+
+    let mut secrets = String::new();
+    let mut services = String::new();
+    for number in 0..SECRETS {
+        let name = format!("partner-{number}");
+        let mut documents = [secret(&name, &ca), service_with_ca(&name)];
+        for document in &mut documents {
+            document["mesh"] = json!("last");
+        }
+        secrets += &format!("---\n{}\n", documents[0]);
+        services += &format!("---\n{}\n", documents[1]);
+    }
+    lab.apply("{type: Mesh, name: last}").await?;
+    lab.cli("apply --yes --batch -f -").stdin(&secrets).ok().await?;
+
+    let before = lab.rest("global")?.get("/_progress").await?.json()?;
+    lab.cli("apply --yes --batch -f -").stdin(&services).ok().await?;
+    apply(&lab, &[secret("own", &ca), service_with_ca("own")]).await?;
+    let after = lab.rest("global")?.get("/_progress").await?.json()?;
+
+    let version = |progress: &Value| progress["version"].as_u64().context("no version");
+    let writes = version(&after)? - version(&before)?;
+    ensure!(writes < SECRETS / 4, "the Secret arrived after {writes} writes");
     lab.finish()
 }
 

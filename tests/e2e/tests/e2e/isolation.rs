@@ -439,6 +439,29 @@ async fn revocation_closes_open_connections() -> Result<()> {
 }
 
 #[tokio::test]
+async fn eviction_from_its_name_closes_the_connections_to_a_proxy() -> Result<()> {
+    let web = Workload::new("web").upstream("db");
+    let db = Workload::new("db").tag("kuma.io/protocol", "tcp");
+    let topology = Topology::new().zone("east", 1).manifests(&[MTLS_MESH, ALLOW_ALL]);
+    let lab = Lab::loopback(topology.workload("east", web).workload("east", db)).await?;
+
+    let generate =
+        "generate dataplane-token --mesh default --valid-for 1h --tag kuma.io/service=db";
+    let token = lab.cli(generate).ok().await?;
+    lab.write("proxies/db.token", token.stdout.trim())?;
+    lab.restart("db-dp").await?;
+
+    let inbound = json!({"port": 80, "tags": {"kuma.io/service": "other"}});
+    let networking = json!({"address": "192.0.2.1", "inbound": [inbound]});
+    let other = json!({"type": "Dataplane", "name": "db", "networking": networking}).to_string();
+    assert_closes(&lab, "db", apply(&lab, &other, "--yes").ok()).await?;
+
+    lab.cli("delete dataplane db --yes").ok().await?;
+    wait_status(&lab, "db", 200).await?;
+    lab.finish()
+}
+
+#[tokio::test]
 async fn proxy_without_a_signing_key_stays_registered_but_not_ready() -> Result<()> {
     let lab = Lab::loopback(one_zone()).await?;
     let renew_token = async || {

@@ -96,6 +96,7 @@ pub(crate) fn token(mesh: &str, service: &str) -> anyhow::Result<String> {
         mesh: mesh.to_owned(),
         tags: [(SERVICE_TAG.to_owned(), vec![service.to_owned()])].into(),
         strict_tags: false,
+        strict_labels: false,
         kind: String::new(),
         workload: String::new(),
         validity: Validity { exp: i32::MAX.into(), nbf: 0, iat: 0, jti: service.to_owned() },

@@ -32,6 +32,7 @@ async fn standalone_zone_runs_workloads() -> Result<()> {
         cluster.namespace("shop").await?;
         resources::check_rendering(cluster).await?;
         resources::check_validation(cluster).await?;
+        resources::check_denial_without_injectors(cluster).await?;
         resources::check_sources(cluster).await?;
         resources::check_tenants(cluster).await?;
         workloads::check(cluster).await

@@ -79,6 +79,45 @@ pub(super) async fn check_validation(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Anyone in the cluster can keep the injectors busy, which must not hold up a denial.
+pub(super) async fn check_denial_without_injectors(cluster: &Cluster) -> Result<()> {
+    let permission = |action: &str| {
+        let from = json!({"targetRef": {"kind": "MeshService", "name": "evil"}, "default": {"action": action}});
+        let object = json!({
+            "apiVersion": "kuma.io/v1alpha1",
+            "kind": "MeshTrafficPermission",
+            "metadata": {"name": "urgent", "namespace": "kuma-system"},
+            "spec": {"from": [from]},
+        });
+        cluster.sh("kubectl apply -f -").stdin(&object.to_string())
+    };
+    permission("Maybe").exits(1).await?.assert_stderr("spec.from[0].default.action");
+
+    let scale = "kubectl -n kuma-system scale deployment higuma-injector --replicas";
+    let injectors =
+        "kubectl -n kuma-system get pods -l app.kubernetes.io/component=injector -o name";
+    cluster.run(&format!("{scale} 0")).await?;
+    cluster.wait_for(&format!("echo \"[$({injectors})]\""), "[]").await?;
+
+    let other = timeout("other", "1s").to_string();
+    cluster
+        .sh("kubectl apply -f -")
+        .stdin(&other)
+        .exits(1)
+        .await?
+        .assert_stderr("failed calling webhook");
+    permission("Deny").ok().await?;
+    cluster.wait_for("kubectl -n kuma-system get meshtrafficpermission urgent", "True").await?;
+    cluster.run("kubectl -n kuma-system delete meshtrafficpermission urgent").await?;
+
+    cluster.run(&format!("{scale} 2")).await?;
+    cluster.run("kubectl -n kuma-system rollout status deployment higuma-injector").await?;
+    cluster
+        .wait_for(&format!("echo '{other}' | kubectl apply --dry-run=server -f -"), "created")
+        .await?;
+    Ok(())
+}
+
 /// REST and kubectl never overwrite each other.
 pub(super) async fn check_sources(cluster: &Cluster) -> Result<()> {
     let by_rest = |object: &Value| {

@@ -1,0 +1,14 @@
+//! The phrases by which an agent recognizes why its zone rejects a proxy.
+//!
+//! The status code is not enough: it is shared with rejections that must not stop traffic, such as that of an
+//! expired token.
+
+/// The token or client certificate is revoked.
+pub const REVOKED: &str = "the token is revoked";
+/// An operator has given the proxy's name to a Dataplane of another identity.
+pub const NOT_COVERED: &str =
+    "is registered with tags or labels that this credential does not cover";
+/// Another process has the proxy's name.
+pub const NAME_IN_USE: &str = "is held by another running proxy";
+/// Another proxy has one of the proxy's addresses.
+pub const ADDRESS_IN_USE: &str = "which is running; stop that proxy first";
