@@ -9,7 +9,7 @@
 
 use std::sync::OnceLock;
 
-use higuma_model::{Kind, SecretBytes, Source, Spec, WireFormat, canonicalize};
+use higuma_model::{Kind, SecretBytes, Source, Spec, UniqueKeys, WireFormat, canonicalize};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost::{DecodeError, Message};
 use prost_reflect::{
@@ -78,7 +78,8 @@ pub fn from_bytes(kind: Kind, bytes: &[u8]) -> Result<Spec, SpecError> {
         return Ok(Spec::Secret(SecretBytes::plain(&secret.data.unwrap_or_default())));
     }
     if kind.info().wire == WireFormat::Json {
-        let json = serde_json::from_slice(bytes).map_err(|error| invalid(error.to_string()))?;
+        let UniqueKeys(json) =
+            serde_json::from_slice(bytes).map_err(|error| invalid(error.to_string()))?;
         return canonical(kind, json);
     }
     let message = DynamicMessage::decode(descriptor(kind), bytes)

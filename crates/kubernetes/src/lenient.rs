@@ -4,11 +4,12 @@
 //! normalize `managedFields`. One such object would fail every list and watch of its type, in all namespaces.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::fmt;
 
 use futures::TryStreamExt as _;
 use higuma_serve::axum::body::Body;
-use kube::api::{ApiResource, DynamicObject, ObjectMeta};
+use kube::api::{ApiResource, DynamicObject, ObjectMeta, TypeMeta};
 use kube::core::DynamicResourceScope;
 use kube::{Client, Resource};
 use serde::Deserialize;
@@ -18,7 +19,14 @@ use serde_json::{Map, Value};
 /// Deeper values are read as null. A valid resource has at most 16 levels.
 const MAX_DEPTH: usize = 64;
 
-/// An object without its `managedFields`, and without what is nested too deeply.
+/// Limits the parsed size of an object without its metadata to about 32 MB. The largest valid ones weigh less.
+const MAX_WEIGHT: usize = 450_000;
+/// What a list or an object weighs, compared with a string or a number.
+const CONTAINER_WEIGHT: usize = 3;
+/// Replaces a top-level field that exceeds [`MAX_WEIGHT`]. A part of a permission could allow more than the whole.
+pub(crate) const TOO_LARGE: &str = "too many values";
+
+/// An object without its `managedFields`, and without what is nested too deeply or is [`TOO_LARGE`].
 #[derive(Debug, Clone)]
 pub(crate) struct Lenient {
     /// Only the resource version, which a watch needs.
@@ -37,16 +45,34 @@ impl Lenient {
     }
 
     pub(crate) fn into_object(self) -> DynamicObject {
-        serde_json::from_str(&self.json).expect("invariant: it is a serialized object")
+        let mut parser = serde_json::Deserializer::from_str(&self.json);
+        read_object(&mut parser).expect("invariant: it is a serialized object")
     }
 }
 
 impl<'de> Deserialize<'de> for Lenient {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let value = Pruned { depth: 0, is_metadata: false }.deserialize(deserializer)?;
-        let object = serde_json::from_value(value).map_err(D::Error::custom)?;
-        Ok(Self::new(&object))
+        Ok(Self::new(&read_object(deserializer)?))
     }
+}
+
+/// `DynamicObject`'s own implementation would hold a second copy of all values.
+fn read_object<'de, D: Deserializer<'de>>(deserializer: D) -> Result<DynamicObject, D::Error> {
+    let weight = Cell::new(0);
+    let root = Pruned { depth: 0, is_metadata: false, weight: Some(&weight) };
+    let Value::Object(mut fields) = root.deserialize(deserializer)? else {
+        return Err(D::Error::custom("expected an object"));
+    };
+
+    let metadata = fields.shift_remove("metadata").map(ObjectMeta::deserialize);
+    let metadata = metadata.transpose().map_err(D::Error::custom)?.unwrap_or_default();
+    let types = match (fields.shift_remove("apiVersion"), fields.shift_remove("kind")) {
+        (Some(Value::String(api_version)), Some(Value::String(kind))) => {
+            Some(TypeMeta { api_version, kind })
+        }
+        _ => None,
+    };
+    Ok(DynamicObject { types, metadata, data: fields.into() })
 }
 
 impl Resource for Lenient {
@@ -80,17 +106,59 @@ impl Resource for Lenient {
 
 /// A position in an object. serde_json skips an ignored value without recursion or conversion.
 #[derive(Clone, Copy)]
-struct Pruned {
+struct Pruned<'a> {
     depth: usize,
     /// Templates within an object have metadata too.
     is_metadata: bool,
+    /// What has been kept so far. `None` within the object's own metadata, which the API server checks.
+    weight: Option<&'a Cell<usize>>,
 }
 
-impl<'de> DeserializeSeed<'de> for Pruned {
+impl Pruned<'_> {
+    fn child(self) -> Self {
+        Self { depth: self.depth + 1, is_metadata: false, ..self }
+    }
+
+    fn add_weight(self, amount: usize) {
+        if let Some(weight) = self.weight {
+            weight.set(weight.get() + amount);
+        }
+    }
+
+    fn is_full(self) -> bool {
+        self.weight.is_some_and(|weight| weight.get() > MAX_WEIGHT)
+    }
+
+    /// Reads the value of the field `key` of this object.
+    fn read_field<'de, A: MapAccess<'de>>(
+        self,
+        key: &str,
+        input: &mut A,
+    ) -> Result<Value, A::Error> {
+        let child = Self { is_metadata: key == "metadata", ..self.child() };
+        let Some(weight) = self.weight.filter(|_| self.depth == 0) else {
+            return input.next_value_seed(child);
+        };
+        if child.is_metadata {
+            return input.next_value_seed(Self { weight: None, ..child });
+        }
+
+        let before = weight.get();
+        let value = input.next_value_seed(child)?;
+        if !self.is_full() {
+            return Ok(value);
+        }
+        weight.set(before);
+        Ok(TOO_LARGE.into())
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Pruned<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        if self.depth > MAX_DEPTH {
+        self.add_weight(1);
+        if self.depth > MAX_DEPTH || self.is_full() {
             IgnoredAny::deserialize(deserializer)?;
             return Ok(Value::Null);
         }
@@ -98,7 +166,7 @@ impl<'de> DeserializeSeed<'de> for Pruned {
     }
 }
 
-impl<'de> Visitor<'de> for Pruned {
+impl<'de> Visitor<'de> for Pruned<'_> {
     type Value = Value;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -131,26 +199,33 @@ impl<'de> Visitor<'de> for Pruned {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut input: A) -> Result<Value, A::Error> {
-        let child = Self { depth: self.depth + 1, is_metadata: false };
+        self.add_weight(CONTAINER_WEIGHT - 1);
         let mut items = Vec::new();
-        while let Some(item) = input.next_element_seed(child)? {
-            items.push(item);
+        while let Some(item) = input.next_element_seed(self.child())? {
+            if !self.is_full() {
+                items.push(item);
+            }
         }
+        items.shrink_to_fit();
         Ok(items.into())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut input: A) -> Result<Value, A::Error> {
-        let mut fields = Map::new();
+        self.add_weight(CONTAINER_WEIGHT - 1);
+        let mut entries = Vec::new();
         while let Some(key) = input.next_key::<String>()? {
             if self.is_metadata && key == "managedFields" {
                 input.next_value::<IgnoredAny>()?;
                 continue;
             }
 
-            let child = Self { depth: self.depth + 1, is_metadata: key == "metadata" };
-            fields.insert(key, input.next_value_seed(child)?);
+            let value = self.read_field(&key, &mut input)?;
+            if !self.is_full() {
+                entries.push((key, value));
+            }
         }
-        Ok(fields.into())
+        // Collecting allocates no more than the entries need.
+        Ok(Map::from_iter(entries).into())
     }
 }
 
@@ -183,5 +258,34 @@ impl LossyDecoder {
         let incomplete = bytes.utf8_chunks().last().map_or(0, |last| last.invalid().len());
         self.pending = bytes.split_off(bytes.len() - incomplete);
         String::from_utf8_lossy(&bytes).into_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn drops_only_the_field_with_too_many_values() {
+        let read = |items: usize| {
+            let object = json!({
+                "apiVersion": "kuma.io/v1alpha1",
+                "kind": "MeshTrafficPermission",
+                "metadata": {"name": "large"},
+                "spec": {"x": vec![[0]; items]},
+                "status": {"conditions": []},
+            });
+            serde_json::from_str::<Lenient>(&object.to_string()).unwrap().into_object()
+        };
+        assert_eq!(
+            read(MAX_WEIGHT / 5).data["spec"]["x"].as_array().unwrap().len(),
+            MAX_WEIGHT / 5
+        );
+
+        let large = read(MAX_WEIGHT / 4);
+        assert_eq!(large.metadata.name.unwrap(), "large");
+        assert_eq!(large.data, json!({"spec": TOO_LARGE, "status": {"conditions": []}}));
     }
 }

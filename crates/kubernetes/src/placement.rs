@@ -9,6 +9,7 @@ use higuma_model::{
 use serde_json::Value;
 
 use crate::api::{GROUP, VERSION, text};
+use crate::lenient::TOO_LARGE;
 use crate::manifest::{self, Form};
 
 /// The Kubernetes flags of a control plane.
@@ -154,6 +155,10 @@ fn local_namespace(address: &str) -> Option<String> {
 }
 
 fn convert(kind: Kind, object: &Value, is_system: bool) -> Result<Document, String> {
+    if object["spec"] == TOO_LARGE {
+        return Err("the spec has too many values: split the object".to_owned());
+    }
+
     // The conversion moves a legacy spec to the top, where these fields would replace what Kubernetes has
     // authorized.
     for field in ["type", "name", "labels"] {

@@ -76,11 +76,6 @@ impl CaSecrets {
     }
 }
 
-/// Returns how the reason for skipping an external service names a Secret whose content it cannot use.
-pub fn unusable_secret(name: &str) -> String {
-    format!("check the Secret {name:?}")
-}
-
 fn external_services<'a>(
     state: &'a Snapshot,
     mesh: &'a str,

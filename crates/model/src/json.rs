@@ -1,26 +1,47 @@
 //! Parsing of untrusted JSON. Duplicate keys are rejected because parsers disagree on which one
 //! wins, so one component could validate a different value than another applies.
 
+use std::cell::Cell;
 use std::fmt;
 
-use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
 use crate::violation::excerpt;
 
-/// A JSON value without duplicate object keys.
+/// A parsed value takes up to 200 bytes, however short its text is. The largest valid transaction has fewer.
+const MAX_VALUES: usize = 200_000;
+
+/// A JSON value without duplicate object keys, and with at most 200,000 values in it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct UniqueKeys(pub Value);
 
 impl<'de> Deserialize<'de> for UniqueKeys {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(UniqueKeysVisitor).map(Self)
+        let values = Cell::new(0);
+        UniqueKeysVisitor { values: &values }.deserialize(deserializer).map(Self)
     }
 }
 
-struct UniqueKeysVisitor;
+#[derive(Clone, Copy)]
+struct UniqueKeysVisitor<'a> {
+    /// How many have been read so far.
+    values: &'a Cell<usize>,
+}
 
-impl<'de> Visitor<'de> for UniqueKeysVisitor {
+impl<'de> DeserializeSeed<'de> for UniqueKeysVisitor<'_> {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
+        self.values.set(self.values.get() + 1);
+        if self.values.get() > MAX_VALUES {
+            return Err(D::Error::custom(format_args!("more than {MAX_VALUES} values")));
+        }
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for UniqueKeysVisitor<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -57,19 +78,25 @@ impl<'de> Visitor<'de> for UniqueKeysVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
         let mut elements = Vec::new();
-        while let Some(UniqueKeys(element)) = seq.next_element()? {
+        while let Some(element) = seq.next_element_seed(self)? {
             elements.push(element);
         }
+        elements.shrink_to_fit();
         Ok(Value::Array(elements))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        let mut fields = Map::new();
+        let mut entries = Vec::new();
         while let Some(key) = map.next_key::<String>()? {
+            entries.push((key, map.next_value_seed(self)?));
+        }
+
+        // A map that grows by itself has room for at least three entries.
+        let mut fields = Map::with_capacity(entries.len());
+        for (key, value) in entries {
             if fields.contains_key(&key) {
                 return Err(A::Error::custom(format_args!("duplicate key {:?}", excerpt(&key))));
             }
-            let UniqueKeys(value) = map.next_value()?;
             fields.insert(key, value);
         }
         Ok(Value::Object(fields))
@@ -85,6 +112,13 @@ mod tests {
     fn parse(text: &str) -> Result<Value, String> {
         let result = serde_json::from_str(text).map(|UniqueKeys(value)| value);
         result.map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn rejects_too_many_values() {
+        let list = |items: usize| json!(vec![[0]; items]).to_string();
+        parse(&list(MAX_VALUES / 2 - 1)).unwrap();
+        assert!(parse(&list(MAX_VALUES / 2)).unwrap_err().contains("more than 200000 values"));
     }
 
     #[test]

@@ -58,7 +58,7 @@ pub use delta::Delta;
 pub use document::{
     DEFAULT_MESH, Document, ExpectedKey, parse_rfc3339, render, render_secret, rfc3339,
 };
-pub use external::{CaSecrets, SECRET_INPUTS, secret_updates, unusable_secret};
+pub use external::{CaSecrets, SECRET_INPUTS, secret_updates};
 pub use fair::fair_order;
 use higuma_policy::violation;
 pub use higuma_policy::{Capabilities, Capability, SYSTEM_NAMESPACES, capability, duration, yaml};

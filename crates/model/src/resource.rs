@@ -250,5 +250,7 @@ pub mod labels {
     pub const STARTING: &str = "higuma.io/starting";
     /// Set to `true` by a user, so that a write replaces a resource that has another source.
     pub const TAKE_OVER: &str = "higuma.io/take-over";
+    /// With the value `true`, a Mesh may use the CA of another mesh.
+    pub const SHARED_CA: &str = "mtls.higuma.io/shared-ca";
     pub const ZONE: &str = "kuma.io/zone";
 }

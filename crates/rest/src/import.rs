@@ -66,7 +66,9 @@ impl Api {
         for document in &documents {
             let admission = Admission { snapshot: &state, ..first };
             let mut admitted = admission.put_imported(document.clone(), &pending)?;
-            provide_cas(self, &mut admitted).await.map_err(|error| failed(error.message()))?;
+            provide_cas(self, &state, &mut admitted)
+                .await
+                .map_err(|error| failed(error.message()))?;
             let next =
                 admitted.transaction.as_ref().map(|write| preview(&state, write)).transpose();
             builder.add(&state, &document.key(), admitted)?;

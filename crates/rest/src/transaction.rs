@@ -226,7 +226,7 @@ impl TransactionRequest {
             let mut admitted = admitted.map_err(rejected)?;
             // The document's own warnings are reported with its operation.
             admitted.warnings.clear();
-            provide_cas(api, &mut admitted).await.map_err(locate)?;
+            provide_cas(api, &state, &mut admitted).await.map_err(locate)?;
             warnings.append(&mut admitted.warnings);
             let next = match &admitted.transaction {
                 Some(transaction) => preview(&state, transaction).map_err(|rejection| {

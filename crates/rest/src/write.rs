@@ -121,7 +121,7 @@ impl WriteRequest<'_> {
             loopback: api.loopback,
         };
         let mut admitted = admit(&admission).map_err(|error| ApiError::rejected(action, error))?;
-        provide_cas(api, &mut admitted).await?;
+        provide_cas(api, &snapshot, &mut admitted).await?;
 
         if let Some(idempotency_key) = &self.idempotency_key {
             // Record the key even for a no-op, because a later retry might not be one.
@@ -186,7 +186,12 @@ fn etag(version: u64, current: u64) -> u64 {
     current.min(version)
 }
 
-pub(crate) async fn provide_cas(api: &Api, admitted: &mut AdmittedChange) -> Result<(), ApiError> {
+/// Generates or verifies the CAs of a change that was admitted against `state`.
+pub(crate) async fn provide_cas(
+    api: &Api,
+    state: &Snapshot,
+    admitted: &mut AdmittedChange,
+) -> Result<(), ApiError> {
     for need in admitted.ca_requests.clone() {
         let CaRequest { mesh, backend, field, source: ca_source } = need;
         let params = match ca_source {
@@ -212,6 +217,9 @@ pub(crate) async fn provide_cas(api: &Api, admitted: &mut AdmittedChange) -> Res
                     return Err(ApiError::invalid(Action::Put, vec![Violation { field, reason }]));
                 };
                 let key = authority.key_pem();
+                admitted
+                    .check_ca_is_unshared(state, &mesh, key.as_bytes(), &field)
+                    .map_err(|error| ApiError::rejected(Action::Put, error))?;
                 admitted.provide_ca(&mesh, &backend, certificate.as_bytes(), key.as_bytes());
                 continue;
             }

@@ -374,7 +374,7 @@ spec:
                 type: array
                 items:
                   x-kubernetes-preserve-unknown-fields: true
-                description: The meshes that the zone may serve. If empty, it may serve all.
+                description: The meshes that the zone may serve. If omitted, it may serve all.
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
             type: integer

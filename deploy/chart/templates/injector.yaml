@@ -113,9 +113,10 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata: {name: higuma-{{ .Release.Namespace }}}
 webhooks:
+  # Only marks the conditions as outdated, so it must not hold up a denial. Validation still guards the other kinds.
   - name: labels.higuma.io
     {{- template "higuma.webhook" }}
-    failurePolicy: {{ .Values.injector.failurePolicy }}
+    failurePolicy: Ignore
     clientConfig: {service: {name: higuma-injector, namespace: {{ $namespace }}, path: /labels}}
     rules: [{apiGroups: [kuma.io], apiVersions: [v1alpha1], resources: ["*"], operations: [UPDATE]}]
     matchConditions:

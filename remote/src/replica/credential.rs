@@ -122,7 +122,7 @@ impl Credential {
             Profile::new(snapshot, (zone, mesh_name), proxy, (&mesh, &mtls, &identities));
         let backend = &*backend;
         let own_ca = secret(snapshot, &ca_certificate_key(mesh_name, backend), backend)?;
-        let (ca_pem, crl_pem) = trust(snapshot, mesh_name, zone, &mtls);
+        let (ca_pem, crl_pem) = trust(snapshot, mesh_name, zone, &mtls, &identities);
         let issuer = issuer(snapshot, mesh_name, backend, zone)?;
         if let Some(previous) = previous
             && previous.issuer == issuer
@@ -207,15 +207,15 @@ fn trust(
     mesh: &str,
     zone: &str,
     mtls: &MtlsProgress,
+    identities: &Identities,
 ) -> (Arc<[u8]>, Arc<[u8]>) {
     let own = |key: fn(&str, &str) -> Key| {
         mtls.trusts.iter().filter_map(move |ca| bytes(snapshot, &key(mesh, ca)))
     };
     let others =
         snapshot.in_mesh(Kind::MeshTrust, mesh).filter_map(|it| it.decode::<MeshTrust>().ok());
-    let others = others.filter(|trust| {
-        !snapshot.identities(mesh).is_own_trust_domain(mesh, zone, &trust.trust_domain)
-    });
+    let others =
+        others.filter(|trust| !identities.is_own_trust_domain(mesh, zone, &trust.trust_domain));
     let anchors = others.filter_map(|trust| trust.anchors());
     let cas = own(ca_certificate_key).chain(anchors.map(|pem| pem.into_bytes().into()));
     (concat_pems(cas.collect()), concat_pems(own(ca_revocations_key).collect()))

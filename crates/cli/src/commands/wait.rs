@@ -244,13 +244,6 @@ async fn poll_until_settled(
     Ok(WaitResult { target, version, statuses, elapsed: started.elapsed() })
 }
 
-/// Returns whether `resource` is skipped because it cannot use the Secret `key`.
-fn lacks_secret(resource: &SkippedResource, key: &Key) -> bool {
-    key.kind() == Kind::Secret
-        && resource.mesh == key.mesh()
-        && resource.reason.contains(&higuma_model::unusable_secret(key.name()))
-}
-
 /// Returns the failure for a committed change whose propagation status is unavailable.
 fn unconfirmed(version: u64, reason: &str) -> Failure {
     let text = format!("version {version} is applied, but its delivery is unknown: {reason}");
@@ -306,9 +299,7 @@ impl WaitResult {
     /// Fails with [`Exit::Lagging`] if a zone skips one of the `changed` resources.
     fn check_in_effect(&self, changed: &[Key]) -> Result<(), Failure> {
         let mut skipped = self.describe_skipped(|status, resource| {
-            changed
-                .iter()
-                .any(|key| status.is_written_here(resource, key) || lacks_secret(resource, key))
+            changed.iter().any(|key| status.is_written_here(resource, key))
         });
         for status in &self.statuses {
             for key in changed.iter().filter(|key| status.skips_unlisted(key)) {

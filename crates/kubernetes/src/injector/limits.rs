@@ -184,7 +184,9 @@ impl PendingReview {
         let namespace = format!("{address}/{:.63}", namespace_of(&json).unwrap_or_default());
         let _namespace_turn = self.limits.namespaces.acquire(&namespace).await;
 
-        let is_small = json.len() <= SMALL_BYTES && values <= SMALL_VALUES;
+        // Patches have JSON or YAML within strings, which is parsed too.
+        let delimiters = || json.iter().filter(|byte| b",[{".contains(byte)).count();
+        let is_small = json.len() <= SMALL_BYTES && delimiters() <= SMALL_VALUES;
         let queue = if is_small { &self.limits.small } else { &self.limits.large };
         let _turn = queue.acquire(&address).await;
         let _parser = if is_small { None } else { Some(self.limits.parser.lock().await) };

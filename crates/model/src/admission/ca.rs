@@ -7,12 +7,12 @@ use higuma_policy::services::Source;
 use sha2::{Digest as _, Sha256};
 
 use super::secret::{is_internal_secret, secret_bytes};
-use super::{Admission, Principal, Rejection};
+use super::{Admission, AdmittedChange, Principal, Rejection};
 use crate::resource::{Audience, Labels, labels};
 use crate::spec::{CaParams, Mesh, Mtls};
-use crate::transaction::{Check, Draft};
+use crate::transaction::{Check, Draft, Operation};
 use crate::violation::path;
-use crate::{Document, Key, Kind, ReservedSecret, Resource, SecretBytes, Spec, validate};
+use crate::{Document, Key, Kind, ReservedSecret, Resource, SecretBytes, Snapshot, Spec, validate};
 
 /// A CA that the caller must generate or verify, because admission is deterministic. See
 /// [`provide_ca`](super::AdmittedChange::provide_ca).
@@ -370,6 +370,52 @@ impl Admission<'_> {
             }
         }
         Ok(())
+    }
+}
+
+impl AdmittedChange {
+    /// Checks that no other mesh in `state` has the key of a provided CA. A zone or a role of one of them could
+    /// impersonate the services of the other.
+    ///
+    /// # Errors
+    /// Fails with a violation of `field`, unless the Mesh has the label [`labels::SHARED_CA`].
+    pub fn check_ca_is_unshared(
+        &self,
+        state: &Snapshot,
+        mesh: &str,
+        key_pem: &[u8],
+        field: &str,
+    ) -> Result<(), Rejection> {
+        let mesh_key = Key::mesh_resource(mesh);
+        let mut mesh_labels = state.get(&mesh_key).map(|stored| &stored.labels);
+        for operation in self.transaction.iter().flat_map(|transaction| &transaction.operations) {
+            if let Operation::Put(draft) = operation
+                && draft.key == mesh_key
+            {
+                mesh_labels = Some(&draft.labels);
+            }
+        }
+        if mesh_labels
+            .and_then(|all| all.get(labels::SHARED_CA))
+            .is_some_and(|value| value == "true")
+        {
+            return Ok(());
+        }
+
+        let is_shared = state.of_kind(Kind::Secret).any(|stored| {
+            stored.key.mesh() != mesh
+                && stored.secret().is_some_and(|secret| *secret.bytes == *key_pem)
+                && is_internal_secret(&stored.key)
+        });
+        if !is_shared {
+            return Ok(());
+        }
+        let reason = format!(
+            "another mesh has a CA with this key, so the zones and roles of either could impersonate the services of \
+             both: give each mesh its own intermediate CA, or accept that with the Mesh label {}: \"true\"",
+            labels::SHARED_CA
+        );
+        Err(Rejection::invalid(field, reason))
     }
 }
 

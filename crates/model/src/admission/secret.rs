@@ -41,8 +41,9 @@ impl Admission<'_> {
             ] {
                 let in_use =
                     self.snapshot.get(&ca_key).filter(|_| source.secret() == Some(key.name()));
-                // Accepting the same content would confirm a guess.
-                let may_compare = self.principal == Principal::Administrator;
+                // Accepting the same content would confirm a guess. A new Secret follows its Mesh in a transaction.
+                let may_compare =
+                    self.principal == Principal::Administrator || self.snapshot.get(key).is_none();
                 if in_use.is_some_and(|in_use| !may_compare || !is_derived_from(in_use, &new.bytes))
                 {
                     let reason = format!(

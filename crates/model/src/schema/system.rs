@@ -8,7 +8,7 @@ pub(super) const ZONE: &[Field] = &[
     field(1, "enabled", Optional(&Bool))
         .doc("Whether the zone may connect to the global control plane. Defaults to true."),
     field(1001, "meshes", List(&Text))
-        .doc("The meshes that the zone may serve. If empty, it may serve all."),
+        .doc("The meshes that the zone may serve. If omitted, it may serve all."),
 ];
 
 /// Only describes a Secret. Its data is never stored as JSON.

@@ -103,6 +103,9 @@ fn check_json(document: &Document, strict: bool, report: &mut Report) -> Spec {
     for field in &canonical.ignored {
         report.warn(field, "is computed by the control plane and was ignored");
     }
+    if document.kind == Kind::Zone {
+        zone::check_meshes_not_empty(&document.spec, report);
+    }
     let mut rules = Report::default();
     let decoded = check_kind(document.kind, &canonical.spec, &mut rules);
     if let Err(error) = decoded

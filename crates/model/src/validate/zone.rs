@@ -1,11 +1,22 @@
 //! Zone validation.
 
+use serde_json::{Map, Value};
+
 use super::{Report, meta};
 use crate::spec::Zone;
 use crate::violation::path;
 
 /// Maximum length of a Zone's `meshes` list, which is scanned on every change.
 const MAX_MESHES: usize = 256;
+
+/// The canonical form cannot tell an empty list from a missing one, which allows all meshes.
+pub(super) fn check_meshes_not_empty(spec: &Map<String, Value>, report: &mut Report) {
+    if spec.get("meshes").and_then(Value::as_array).is_some_and(Vec::is_empty) {
+        let reason =
+            "is empty: omit it to allow all meshes. To allow none, list a name that no mesh has";
+        report.reject("meshes", reason);
+    }
+}
 
 pub(super) fn check(zone: &Zone, report: &mut Report) {
     let count = zone.meshes.len();

@@ -80,7 +80,25 @@ fn warnings(
     let services = written.iter().filter(|key| key.kind() == Kind::MeshMultiZoneService);
     let open = services.take(MAX_LINES).filter_map(|key| open_selector_warning(after, key));
     lines.extend(open);
+
+    let zones = changed.keys().filter(|key| key.kind() == Kind::Zone);
+    lines.extend(zones.filter_map(|key| lifted_restriction_warning(before, after, key)));
     lines
+}
+
+/// Warns if a zone that was limited to some meshes no longer is.
+fn lifted_restriction_warning(before: &Snapshot, after: &Snapshot, key: &Key) -> Option<String> {
+    let zone = key.name();
+    if before.zone(zone).meshes.is_empty() || !after.zone(zone).meshes.is_empty() {
+        return None;
+    }
+
+    Some(match after.get(key) {
+        Some(_) => format!("zone {zone} may now serve all meshes, and gets a CA for each"),
+        None => format!(
+            "if zone {zone} registers again, it may serve all meshes: prevent that with `higuma zone revoke {zone}`"
+        ),
+    })
 }
 
 /// Warns about a MeshMultiZoneService that a Service of any Kubernetes namespace can join.

@@ -39,6 +39,22 @@ fn warnings_for(state: &Snapshot, put: Resource) -> Vec<String> {
 }
 
 #[test]
+fn zone_does_not_silently_get_all_meshes() {
+    let unlimited = crate::testing::zone("north").resource(Owner::Global, 1);
+    let spec = crate::Spec::Json(r#"{"meshes":["shop"]}"#.into());
+    let state = snapshot([Resource { spec, ..unlimited.clone() }]);
+
+    let mut deleted = state.clone();
+    deleted.remove(&unlimited.key, state.version() + 1);
+    assert!(change_warnings(&state, &deleted, &[])[0].contains("if zone north registers again"));
+    assert!(warnings_for(&state, unlimited)[0].contains("may now serve all meshes"));
+
+    let empty = serde_json::json!({"type": "Zone", "name": "north", "meshes": []});
+    let violations = crate::check(&crate::Document::parse(empty).unwrap(), true).err().unwrap();
+    assert_eq!(violations[0].field, "meshes");
+}
+
+#[test]
 fn warns_about_newly_denied_calls() {
     let state = snapshot([
         mesh("default").mtls("ca").resource(Owner::Global, 1),

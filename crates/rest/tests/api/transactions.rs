@@ -324,6 +324,38 @@ async fn creates_mesh_and_provided_ca_atomically() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn meshes_share_a_ca_only_if_asked_to() {
+    let server = Server::start().await;
+    let ca = Authority::generate("company", std::time::Duration::from_hours(24)).unwrap();
+    let operations = |name: &str, labels: Value| {
+        let mtls = json!({"enabledBackend": "own", "backends": [provided("c", "k")]});
+        let mesh = json!({"type": "Mesh", "name": name, "labels": labels, "mtls": mtls});
+
+        let mut operations = vec![json!({"put": mesh})];
+        for mut secret in [secret("c", ca.certificate_pem()), secret("k", &ca.key_pem())] {
+            secret["mesh"] = name.into();
+            operations.push(json!({"put": secret}));
+        }
+        operations
+    };
+    let first = operations("first", json!({}));
+    let second = operations("second", json!({}));
+
+    let together = server.transact("", [first.clone(), second.clone()].concat().into()).await;
+    assert_eq!(together.status, 400);
+    assert_eq!(server.transact("", first.into()).await.status, 200);
+    let response = server.transact("", second.into()).await;
+    assert!(
+        response.body.to_string().contains("another mesh has a CA with this key"),
+        "{}",
+        response.body
+    );
+
+    let confirmed = operations("second", json!({"mtls.higuma.io/shared-ca": "true"}));
+    assert_eq!(server.transact("", confirmed.into()).await.status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reserved_secrets_cannot_be_written_deleted_or_referenced() {
     let server = Server::start().await;
     server.transact("", json!([{"put": mesh()}])).await;

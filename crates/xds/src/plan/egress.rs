@@ -172,7 +172,7 @@ struct Egress<'a> {
     passthrough: BTreeMap<Arc<str>, Option<Fallback>>,
     externals: BTreeMap<Arc<str>, External>,
     /// The original spelling of each chain's SNI. Envoy ignores case.
-    spellings: BTreeMap<Arc<str>, String>,
+    spellings: BTreeMap<Arc<str>, Spelling>,
     /// The memory that the external services of each mesh take so far.
     bytes_by_mesh: BTreeMap<Arc<str>, u64>,
     /// The same for their health checks, which must not displace a service.
@@ -257,6 +257,12 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
     }
     egress.trim_listener();
     egress.into_plan(own.address)
+}
+
+/// An SNI in its original case, and the external service that has it.
+struct Spelling {
+    text: String,
+    server: Key,
 }
 
 impl External {
@@ -397,12 +403,14 @@ impl Egress<'_> {
     fn claim(&mut self, spelling: String, server: &Key) -> Option<Arc<str>> {
         let sni = Arc::<str>::from(spelling.to_ascii_lowercase());
         let Some(other) = self.spellings.get(&sni) else {
-            self.spellings.insert(sni.clone(), spelling);
+            self.spellings.insert(sni.clone(), Spelling { text: spelling, server: server.clone() });
             return Some(sni);
         };
-        if *other != spelling {
-            let message = format!("gets no traffic: {spelling} and {other} differ only in case");
-            self.plan.report(Problem::new(server, message));
+        if other.text != spelling {
+            let message =
+                format!("gets no traffic: {spelling} and {} differ only in case", other.text);
+            self.plan.report(Problem::skipped(server, &message));
+            self.plan.report(Problem::skipped(&other.server, message));
             self.externals.remove(&sni);
         }
         None

@@ -83,6 +83,10 @@ impl ClusterPlan {
     ) -> Self {
         let mut servers = Vec::new();
         for external in externals {
+            for problem in &external.unusable_secrets {
+                report(problem.clone());
+            }
+
             let failover = u32::from(mesh.locality_aware && external.is_elsewhere(&mesh.zone));
             for endpoint in &external.endpoints {
                 match Server::external(external, endpoint, proxy) {

@@ -10,6 +10,7 @@ use higuma_policy::{Capability, Selection};
 
 use super::whole::WORKLOAD_LABEL;
 use super::{ClusterPlan, Direction, ProxyPlan, Sidecar, policy_key};
+use crate::ProxyKind;
 use crate::proxy::{Problem, Proxy};
 use crate::world::World;
 
@@ -53,6 +54,8 @@ impl ProxyPlan {
             let Some(path) = &check.log_path else { continue };
             let reason = if is_host_file(path) && !proxy.host.allows(Capability::Files) {
                 "the host refuses files"
+            } else if is_host_file(path) && proxy.kind == ProxyKind::Egress {
+                "all meshes share an egress's files"
             } else if proxy.unwritable_logs.contains(path) {
                 "Envoy cannot open it"
             } else {

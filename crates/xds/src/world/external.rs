@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use higuma_meter::Steps;
 use higuma_model::spec::{EGRESS_IDENTITY, PROTOCOL_TAG, SERVICE_TAG, Tags, ZONE_TAG};
-use higuma_model::{Backing, CaSecrets, Key, Kind, is_internal_secret, unusable_secret};
+use higuma_model::{Backing, CaSecrets, Key, Kind, is_internal_secret};
 use higuma_policy::services::{ExternalEndpoint, ExternalServers, Origination, Pem, Source};
 use higuma_policy::{Destination, PolicyRole, Protocol, Selection, Services as _};
 use rustls::RootCertStore;
@@ -32,6 +32,8 @@ pub(crate) struct External {
     pub(crate) intercepts: bool,
     /// Fails if Envoy would reject a certificate or key, or if its policies are unknown.
     pub(crate) tls: Result<Option<Arc<Origination<Pem>>>, Problem>,
+    /// The Secrets whose content makes `tls` fail. Their writers may not be able to see the service.
+    pub(crate) unusable_secrets: Vec<Problem>,
     /// Its inbound policies, and the callers that they allow.
     pub(crate) selection: Selection,
     pub(crate) access: Arc<LazyAccess>,
@@ -132,34 +134,38 @@ impl MeshWorld {
         let select = |tags| cache.steps.run(|| self.select_by_tags(zone, tags));
         let selections = Vec::from_iter(own.clone().map(|(_, spec)| &spec.tags).map(select));
 
-        let mut external = |key: Key,
-                            tags: Tags,
-                            servers: &ExternalServers,
-                            selection: Option<Selection>| {
-            let is_open = !self.mtls.sends_tls || selection.is_none() && !self.forbids_external();
-            let selection = selection.unwrap_or_default();
-            let access = if is_open {
-                Arc::new(LazyAccess::allow_all())
-            } else {
-                cache.permissions.access(service, &selection).clone()
+        let mut external =
+            |key: Key, tags: Tags, servers: &ExternalServers, selection: Option<Selection>| {
+                let is_open =
+                    !self.mtls.sends_tls || selection.is_none() && !self.forbids_external();
+                let selection = selection.unwrap_or_default();
+                let access = if is_open {
+                    Arc::new(LazyAccess::allow_all())
+                } else {
+                    cache.permissions.access(service, &selection).clone()
+                };
+                let tls = servers
+                    .tls
+                    .as_ref()
+                    .map(|tls| self.load(mesh, tls, cache).map(Arc::new))
+                    .transpose();
+                let unusable_secrets =
+                    tls.as_ref().err().map_or_else(Vec::new, |error| error.secret_problems(mesh));
+                let skipped = |error: LoadError| {
+                    Problem::skipped(&key, format!("gets no traffic: {}", error.reason))
+                };
+                External {
+                    tls: tls.map_err(skipped),
+                    unusable_secrets,
+                    key,
+                    tags,
+                    protocol: servers.protocol,
+                    endpoints: servers.endpoints.clone(),
+                    intercepts: false,
+                    selection,
+                    access,
+                }
             };
-            let tls = servers
-                .tls
-                .as_ref()
-                .map(|tls| self.load(mesh, tls, cache).map(Arc::new))
-                .transpose();
-            External {
-                tls: tls
-                    .map_err(|reason| Problem::skipped(&key, format!("gets no traffic: {reason}"))),
-                key,
-                tags,
-                protocol: servers.protocol,
-                endpoints: servers.endpoints.clone(),
-                intercepts: false,
-                selection,
-                access,
-            }
-        };
         if let Some((Backing::External(servers), port)) =
             self.catalog.backing(service).zip(self.catalog.port(service))
         {
@@ -259,13 +265,13 @@ impl MeshWorld {
         mesh: &str,
         sources: &Origination<Source>,
         cache: &mut ExternalCache,
-    ) -> Result<Origination<Pem>, String> {
+    ) -> Result<Origination<Pem>, LoadError> {
         let cas = &*cache.ca_secrets.get_or_insert_with(|| self.ca_secrets());
         let is_ca_key = |name: &str| {
             let content = self.secrets.get(name).map_or(&[][..], |Pem(pem)| pem);
             cas.holds_key(name, content)
         };
-        let mut tls = sources.load(|source| match source {
+        let loaded = sources.load(|source| match source {
             Source::Inline(pem) => Ok(pem.clone()),
             Source::Secret(name) if is_internal_secret(&Key::new(Kind::Secret, mesh, name)) => {
                 Err(format!("the Secret {name} belongs to the control plane"))
@@ -278,41 +284,54 @@ impl MeshWorld {
                 .get(&**name)
                 .cloned()
                 .ok_or_else(|| format!("the Secret {name} does not exist")),
-        })?;
+        });
+        let mut tls = loaded.map_err(|reason| LoadError { reason, secrets: Vec::new() })?;
 
         if let Some((ca, source)) = tls.ca.as_mut().zip(sources.ca.as_ref()) {
             let bundle = cache.bundles.entry(ca.clone()).or_insert_with_key(ca_bundle);
             *ca = bundle.clone().ok_or_else(|| {
-                unusable("caCert is not a list of certificates in PEM", &[source])
+                LoadError::unusable("caCert is not a list of certificates in PEM", &[source])
             })?;
         }
         if let Some([chain, key]) = &mut tls.client
             && let Some([chain_source, key_source]) = &sources.client
         {
             let certificates = certificates(chain).ok_or_else(|| {
-                unusable("clientCert is not a certificate in PEM", &[chain_source])
+                LoadError::unusable("clientCert is not a certificate in PEM", &[chain_source])
             })?;
             *chain = encode_certificates(&certificates);
 
-            let key = PrivateKeyDer::from_pem_slice(&key.0)
-                .map_err(|_| unusable("clientKey is not a private key in PEM", &[key_source]))?;
+            let key = PrivateKeyDer::from_pem_slice(&key.0).map_err(|_| {
+                LoadError::unusable("clientKey is not a private key in PEM", &[key_source])
+            })?;
             let provider = rustls::crypto::ring::default_provider();
             if CertifiedKey::from_der(certificates, key, &provider).is_err() {
                 let reason = "clientKey does not belong to clientCert, or is too weak";
-                return Err(unusable(reason, &[chain_source, key_source]));
+                return Err(LoadError::unusable(reason, &[chain_source, key_source]));
             }
         }
         Ok(tls)
     }
 }
 
-/// Adds the Secrets among `sources` to a reason.
-fn unusable(reason: &str, sources: &[&Source]) -> String {
-    let names = BTreeSet::from_iter(sources.iter().filter_map(|source| source.secret()));
+/// The reason that a proxy cannot use the certificates and keys of a service.
+struct LoadError {
+    reason: String,
+    /// The names of the Secrets whose content is the cause.
+    secrets: Vec<String>,
+}
 
-    let mut parts = vec![reason.to_owned()];
-    parts.extend(names.into_iter().map(unusable_secret));
-    parts.join("; ")
+impl LoadError {
+    fn unusable(reason: &str, sources: &[&Source]) -> Self {
+        let secrets = sources.iter().filter_map(|source| source.secret()).map(str::to_owned);
+        Self { reason: reason.to_owned(), secrets: secrets.collect() }
+    }
+
+    fn secret_problems(&self, mesh: &str) -> Vec<Problem> {
+        let message = format!("an external service cannot use it: {}", self.reason);
+        let keys = self.secrets.iter().map(|name| Key::new(Kind::Secret, mesh, name));
+        keys.map(|key| Problem::skipped(&key, &message)).collect()
+    }
 }
 
 /// Returns the certificates of a bundle, unless it has sections of another type.

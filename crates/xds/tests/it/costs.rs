@@ -1141,6 +1141,27 @@ fn configure_zone_proxy(kind: Kind, documents: impl IntoIterator<Item = Value>) 
 }
 
 #[test]
+fn egress_writes_no_file_for_a_mesh() {
+    let logs_at = |path: &str| {
+        let spec =
+            json!({"match": {"port": 80}, "endpoints": [{"address": "192.0.2.1", "port": 80}]});
+        let target = json!({"kind": "MeshExternalService", "name": "partner"});
+        let to = json!({"targetRef": target, "default": {"tcp": {}, "eventLogPath": path}});
+        let documents = [
+            policy("MeshExternalService", "partner", spec),
+            policy("MeshHealthCheck", "check", json!({"to": [to]})),
+        ];
+
+        let config = configure_zone_proxy(Kind::ZoneEgress, documents).config;
+        let mut clusters = config.resources(ResourceType::Cluster).values();
+        clusters.any(|cluster| String::from_utf8_lossy(&cluster.any().value).contains(path))
+    };
+
+    assert!(logs_at("/dev/stdout"));
+    assert!(!logs_at("/etc/higuma/egress.token"));
+}
+
+#[test]
 fn egress_takes_a_bounded_part_of_the_cas_of_a_mesh() {
     let mut identity = cases::identity().clone();
     assert_eq!(identity.for_egress().ca_pem, identity.ca_pem);

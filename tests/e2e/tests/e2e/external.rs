@@ -264,7 +264,7 @@ async fn wait_includes_the_secrets_of_new_services() -> Result<()> {
 
     let garbage = secret("partner-0", "garbage").to_string();
     let output = lab.cli("apply --yes --wait -f -").stdin(&garbage).exits(5).await?;
-    output.assert_stderr("caCert is not a list of certificates");
+    output.assert_stderr("an external service cannot use it: caCert is not a list of certificates");
     lab.finish()
 }
 

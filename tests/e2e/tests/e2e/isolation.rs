@@ -969,7 +969,8 @@ async fn names_that_differ_only_in_case_do_not_stall_the_egress() -> Result<()> 
     upper["name"] = "upper".into();
     upper["tags"]["kuma.io/service"] = "PARTNER".into();
 
-    apply(&lab, &format!("{lower}\n---\n{upper}"), "--yes").ok().await?;
+    lab.apply(&lower).await?;
+    apply(&lab, &upper.to_string(), WAIT).fails(5, "differ only in case").await?;
     lab.apply(&allow("another", "web")).await?;
     lab.finish()
 }

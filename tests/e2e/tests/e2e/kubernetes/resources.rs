@@ -107,6 +107,7 @@ pub(super) async fn check_denial_without_injectors(cluster: &Cluster) -> Result<
         .await?
         .assert_stderr("failed calling webhook");
     permission("Deny").ok().await?;
+    cluster.run("kubectl -n kuma-system label meshtrafficpermission urgent chart=2").await?;
     cluster.wait_for("kubectl -n kuma-system get meshtrafficpermission urgent", "True").await?;
     cluster.run("kubectl -n kuma-system delete meshtrafficpermission urgent").await?;
 
