@@ -78,8 +78,7 @@ pub fn from_bytes(kind: Kind, bytes: &[u8]) -> Result<Spec, SpecError> {
         return Ok(Spec::Secret(SecretBytes::plain(&secret.data.unwrap_or_default())));
     }
     if kind.info().wire == WireFormat::Json {
-        let UniqueKeys(json) =
-            serde_json::from_slice(bytes).map_err(|error| invalid(error.to_string()))?;
+        let json = serde_json::from_slice(bytes).map_err(|error| invalid(error.to_string()))?;
         return canonical(kind, json);
     }
     let message = DynamicMessage::decode(descriptor(kind), bytes)
@@ -92,9 +91,19 @@ pub fn from_bytes(kind: Kind, bytes: &[u8]) -> Result<Spec, SpecError> {
     canonical(kind, json)
 }
 
-/// Rejects a protobuf spec that would take hundreds of times its size once decoded.
+/// Rejects a spec that would take hundreds of times its size once decoded.
 pub(crate) fn check_field_count(kind: Kind, bytes: &[u8]) -> Result<(), SpecError> {
-    let WireFormat::Message(message) = kind.info().wire else { return Ok(()) };
+    let WireFormat::Message(message) = kind.info().wire else {
+        if bytes.len() <= MAX_FIELDS {
+            return Ok(());
+        }
+        return match serde_json::from_slice::<UniqueKeys>(bytes) {
+            Ok(_) => Ok(()),
+            Err(error) => {
+                Err(SpecError::Invalid { message: kind.name(), reason: error.to_string() })
+            }
+        };
+    };
     let reason = match count_fields(descriptor(kind), bytes) {
         Ok(count) if count <= MAX_FIELDS => return Ok(()),
         Ok(_) => format!("it has more than {MAX_FIELDS} values"),
@@ -203,6 +212,32 @@ fn descriptor(kind: Kind) -> MessageDescriptor {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn largest_free_form_mesh_that_is_admitted_can_be_sent() {
+        let admit = |numbers: usize| {
+            let conf = serde_json::json!({
+                "address": "logs.example.com:5000",
+                "numbers": vec![vec![1; 1000]; numbers / 1000],
+                "text": "x".repeat(900_000),
+            });
+            let logging =
+                serde_json::json!({"backends": [{"name": "tcp", "type": "tcp", "conf": conf}]});
+            let mesh = serde_json::json!({"type": "Mesh", "name": "large", "logging": logging});
+            higuma_model::check(&higuma_model::Document::parse(mesh).unwrap(), false)
+        };
+
+        let largest = admit(49_000).ok().unwrap();
+        assert!(to_any(Kind::Mesh, &largest.spec).unwrap().value.len() < 1_600_000);
+        assert!(admit(50_000).is_err());
+    }
+
+    #[test]
+    fn rejects_json_spec_of_many_values() {
+        let spec = |items: usize| serde_json::json!({"x": vec![[0]; items]}).to_string();
+        check_field_count(Kind::MeshTimeout, spec(50_000).as_bytes()).unwrap();
+        check_field_count(Kind::MeshTimeout, spec(150_000).as_bytes()).unwrap_err();
+    }
 
     #[test]
     fn rejects_spec_of_many_empty_messages() {

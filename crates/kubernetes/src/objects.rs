@@ -356,7 +356,12 @@ fn bounded_conditions(conditions: &Value) -> Value {
 
 impl Retained for Manifest {
     fn cost(&self) -> Option<Cost> {
-        Some(Cost { metric: Metric::Policies, amount: self.value.to_string().len() as u64 })
+        /// The parsed values are held. In most valid resources, each has more text than this.
+        const VALUE_BYTES: usize = 8;
+
+        let json = self.value.to_string();
+        let bytes = json.len().max(VALUE_BYTES * higuma_serve::count_json_values(json.as_bytes()));
+        Some(Cost { metric: Metric::Policies, amount: bytes as u64 })
     }
 
     /// Keeps enough to write the object's status, and to know that it has not been deleted.

@@ -6,7 +6,7 @@ use higuma_model::{
     Admission, AdmittedChange, CaRequest, CaSource, Document, Effect, ExpectedKey, Intent, Key,
     Origin, Principal, Rejection, RequestId, Role, Snapshot, Violation, check,
 };
-use higuma_serve::pki::{InvalidCa, ProvidedCa};
+use higuma_serve::pki::{Authority, InvalidCa, ProvidedCa};
 use higuma_store::preview;
 use http::StatusCode;
 use http::request::Parts;
@@ -217,8 +217,12 @@ pub(crate) async fn provide_cas(
                     return Err(ApiError::invalid(Action::Put, vec![Violation { field, reason }]));
                 };
                 let key = authority.key_pem();
+                let has_same_key = |other: &[u8]| {
+                    let other = Authority::from_pem(&String::from_utf8_lossy(other), &key);
+                    other.is_ok_and(|other| other.key_matches())
+                };
                 admitted
-                    .check_ca_is_unshared(state, &mesh, key.as_bytes(), &field)
+                    .check_ca_is_unshared(state, &mesh, has_same_key, &field)
                     .map_err(|error| ApiError::rejected(Action::Put, error))?;
                 admitted.provide_ca(&mesh, &backend, certificate.as_bytes(), key.as_bytes());
                 continue;

@@ -119,7 +119,7 @@ impl DataplaneClaims {
         Ok(())
     }
 
-    /// Checks all claims against a Dataplane.
+    /// Checks the claims against a stored or requested Dataplane.
     ///
     /// # Errors
     /// Returns the first mismatch.
@@ -161,11 +161,15 @@ impl DataplaneClaims {
         if !self.workload.is_empty() && self.workload != workload {
             return Err(ClaimMismatch::Workload(self.workload.clone(), workload.to_owned()));
         }
-        self.check_labels(labels)
+        Ok(())
     }
 
-    /// Labels select a proxy into MeshServices and MeshIdentities, so they are restricted like tags.
-    fn check_labels(&self, labels: &Labels) -> Result<(), ClaimMismatch> {
+    /// Checks the labels that a proxy asks for, which can select it into MeshServices and MeshIdentities. An operator
+    /// may store others.
+    ///
+    /// # Errors
+    /// Returns the first mismatch.
+    pub fn check_labels(&self, labels: &Labels) -> Result<(), ClaimMismatch> {
         for (label, actual) in labels {
             let is_computed =
                 COMPUTED_LABELS.contains(&label.as_str()) || label.starts_with(RESERVED_LABELS);
@@ -222,11 +226,9 @@ mod tests {
 
     #[test]
     fn claims_restrict_labels() {
-        let document = dataplane("web-1").tag("kuma.io/service", "web").inbound(80).document();
-        let spec: Dataplane = serde_json::from_value(document.spec.clone().into()).unwrap();
         let allows = |claims: &DataplaneClaims, label: &str, value: &str| {
             let labels = Labels::from([(label.to_owned(), value.to_owned())]);
-            claims.check_dataplane(&document.key(), &labels, &spec).is_ok()
+            claims.check_labels(&labels).is_ok()
         };
 
         let mut claims = token(|claims| {

@@ -113,10 +113,9 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata: {name: higuma-{{ .Release.Namespace }}}
 webhooks:
-  # Only marks the conditions as outdated, so it must not hold up a denial. Validation still guards the other kinds.
   - name: labels.higuma.io
     {{- template "higuma.webhook" }}
-    failurePolicy: Ignore
+    failurePolicy: {{ .Values.injector.failurePolicy }}
     clientConfig: {service: {name: higuma-injector, namespace: {{ $namespace }}, path: /labels}}
     rules: [{apiGroups: [kuma.io], apiVersions: [v1alpha1], resources: ["*"], operations: [UPDATE]}]
     matchConditions:
@@ -124,6 +123,9 @@ webhooks:
         expression: object.kind != "ContainerPatch"
       - name: changes-labels
         expression: object.metadata.?labels.orValue({}) != oldObject.metadata.?labels.orValue({})
+      # A new spec has a new generation anyway, so a denial needs no injector.
+      - name: keeps-spec
+        expression: object.?spec.orValue({}) == oldObject.?spec.orValue({})
 {{- if eq .Values.controlPlane.mode "zone" }}
   - name: namespaces.higuma.io
     {{- template "higuma.inject" . }}

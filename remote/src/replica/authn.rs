@@ -260,6 +260,19 @@ impl Principal {
         }
     }
 
+    /// Checks that the credential lets a proxy ask for these labels and tags.
+    pub(super) fn check_request(
+        &self,
+        labels: &Labels,
+        dataplane: &Dataplane,
+    ) -> Result<(), ClaimMismatch> {
+        self.cover(labels, dataplane)?;
+        match &self.grant {
+            Grant::Dataplane(_, claims) => claims.check_labels(labels),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns whether the proxy's namespace tag is bound by its credential, or no credential is
     /// required.
     pub(super) fn may_claim_namespace(&self) -> bool {

@@ -505,6 +505,12 @@ impl ProxyStream {
     /// Publishes the proxy's acknowledged version and faults.
     fn record_acks(&mut self) {
         self.track_moves();
+
+        // Otherwise a mesh with many unusable external services would cause a plan for each.
+        if self.proxy.kind == ProxyKind::Egress && self.session.is_bisecting() {
+            return;
+        }
+
         if self.needs_plan || self.proxy.update(&self.plan, &self.session) {
             self.needs_plan = true;
             return self.mailbox.plan();

@@ -50,7 +50,7 @@ impl VerifiedProxy {
             return derived;
         }
         let dataplane = canonical(&zone.role, document).map_err(VerifyError::Invalid)?;
-        if let Err(error) = principal.cover(&document.labels, &dataplane) {
+        if let Err(error) = principal.check_request(&document.labels, &dataplane) {
             principal.fail(zone, error.into()).map_err(VerifyError::Unauthenticated)?;
         }
         let violations = impersonations(document, &dataplane);

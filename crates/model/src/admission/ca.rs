@@ -375,7 +375,7 @@ impl Admission<'_> {
 
 impl AdmittedChange {
     /// Checks that no other mesh in `state` has the key of a provided CA. A zone or a role of one of them could
-    /// impersonate the services of the other.
+    /// impersonate the services of the other. `has_same_key` is called with PEM certificates.
     ///
     /// # Errors
     /// Fails with a violation of `field`, unless the Mesh has the label [`labels::SHARED_CA`].
@@ -383,7 +383,7 @@ impl AdmittedChange {
         &self,
         state: &Snapshot,
         mesh: &str,
-        key_pem: &[u8],
+        has_same_key: impl Fn(&[u8]) -> bool,
         field: &str,
     ) -> Result<(), Rejection> {
         let mesh_key = Key::mesh_resource(mesh);
@@ -402,10 +402,14 @@ impl AdmittedChange {
             return Ok(());
         }
 
-        let is_shared = state.of_kind(Kind::Secret).any(|stored| {
-            stored.key.mesh() != mesh
-                && stored.secret().is_some_and(|secret| *secret.bytes == *key_pem)
-                && is_internal_secret(&stored.key)
+        let is_shared = state.of_kind(Kind::Mesh).any(|other| {
+            let other = other.key.name();
+            let prefix = ca_certificate_key(other, "");
+            let secrets = state.in_mesh(Kind::Secret, other);
+            let mut certificates = secrets
+                .filter(|stored| stored.key.name().starts_with(prefix.name()))
+                .filter_map(|stored| stored.secret());
+            other != mesh && certificates.any(|certificate| has_same_key(&certificate.bytes))
         });
         if !is_shared {
             return Ok(());

@@ -28,7 +28,25 @@ pub(super) fn unknown_in_mtls(field: &str) -> Option<&'static str> {
     )
 }
 
+/// A value in a free-form `conf` takes up to 12 bytes more in protobuf than in JSON, and the Mesh must fit in a KDS batch.
+const MAX_VALUES: usize = 50_000;
+
+fn count_values(value: &Value) -> usize {
+    let nested: usize = match value {
+        Value::Array(items) => items.iter().map(count_values).sum(),
+        Value::Object(fields) => fields.values().map(count_values).sum(),
+        _ => 0,
+    };
+    1 + nested
+}
+
 pub(super) fn check(mesh: &Mesh, spec: &Value, report: &mut Report) {
+    let values = count_values(spec);
+    if values > MAX_VALUES {
+        report
+            .reject("", format!("the Mesh has {values} values; at most {MAX_VALUES} are allowed"));
+    }
+
     check_backends(spec, "logging", &["file", "tcp"], report);
     check_backends(spec, "tracing", &["zipkin", "datadog"], report);
     check_logging(mesh, report);

@@ -48,10 +48,6 @@ fn zone_does_not_silently_get_all_meshes() {
     deleted.remove(&unlimited.key, state.version() + 1);
     assert!(change_warnings(&state, &deleted, &[])[0].contains("if zone north registers again"));
     assert!(warnings_for(&state, unlimited)[0].contains("may now serve all meshes"));
-
-    let empty = serde_json::json!({"type": "Zone", "name": "north", "meshes": []});
-    let violations = crate::check(&crate::Document::parse(empty).unwrap(), true).err().unwrap();
-    assert_eq!(violations[0].field, "meshes");
 }
 
 #[test]

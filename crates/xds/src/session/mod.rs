@@ -204,6 +204,11 @@ impl Session {
         std::mem::take(&mut self.started_health_checks)
     }
 
+    /// Returns whether parts of a rejected response are still to be sent again, to find the invalid resources.
+    pub fn is_bisecting(&self) -> bool {
+        ResourceType::ALL.into_iter().any(|kind| self.subscription(kind).is_bisecting())
+    }
+
     /// Returns whether the client is working through its configuration, and needs no newer one to finish.
     pub fn is_warming(&self) -> bool {
         order::is_warming(self)

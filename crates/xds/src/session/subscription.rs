@@ -223,6 +223,10 @@ impl Subscription {
         self.subscribed && self.in_flight.is_none()
     }
 
+    pub(super) fn is_bisecting(&self) -> bool {
+        !self.bisect_queue.is_empty()
+    }
+
     pub(super) fn is_subscribed(&self) -> bool {
         self.subscribed
     }

@@ -40,6 +40,11 @@ const MEMORY_BYTES: usize = 64 << 20;
 /// A proxy uses one stream. Those that it has replaced stay open until it closes them or their connections time out.
 const STREAMS_PER_PROXY: usize = 8;
 
+/// How many ADS messages of up to [`SMALL_BYTES`] are received at a time. The others wait, because a restart makes all
+/// proxies send one.
+const ARRIVING_PER_CLIENT: usize = 64;
+const ARRIVING_PER_GROUP: usize = 512;
+
 /// Minimum charge per request, which also limits the number of requests.
 const MIN_CHARGE: usize = 4 << 10;
 
@@ -51,6 +56,8 @@ pub(crate) struct Limits {
     unauthenticated: Budget,
     streams: Budget,
     streams_by_proxy: Turns,
+    arriving_by_client: Turns,
+    arriving_by_group: Turns,
     memory: Budget,
     storage: storage::Ledger,
     pub(crate) planners: planning::Planners,
@@ -63,6 +70,8 @@ impl Limits {
             unauthenticated: Budget::new(UNAUTHENTICATED_REQUESTS),
             streams: Budget::new(streams),
             streams_by_proxy: Turns::new(STREAMS_PER_PROXY),
+            arriving_by_client: Turns::new(ARRIVING_PER_CLIENT),
+            arriving_by_group: Turns::new(ARRIVING_PER_GROUP),
             memory: Budget::new(MEMORY_BYTES),
             storage: storage::Ledger::default(),
             planners: planning::Planners::new(),

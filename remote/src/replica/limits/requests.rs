@@ -23,7 +23,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{Caller, SMALL_BYTES, STREAMS_PER_PROXY, out_of_memory};
+use super::{Caller, MIN_CHARGE, SMALL_BYTES, STREAMS_PER_PROXY, out_of_memory};
 use crate::replica::ads::PREFIX_BYTES;
 use crate::zone::Zone;
 
@@ -43,6 +43,12 @@ const MAX_NODE_BYTES: usize = MAX_RESOURCE_BYTES + SMALL_BYTES;
 /// Memory overhead per resource name.
 const ENTRY_BYTES: usize = 64;
 
+/// The right to buffer a message that has not fully arrived.
+struct ArrivalTurn {
+    _client: OwnedSemaphorePermit,
+    _group: OwnedSemaphorePermit,
+}
+
 /// The inbound half of an ADS stream.
 pub(crate) struct Requests {
     zone: Arc<Zone>,
@@ -56,6 +62,7 @@ pub(crate) struct Requests {
     proxy: Option<Key>,
     /// An upper estimate of [`Session::unmatched_bytes`], which is too slow to call for every request.
     unmatched: usize,
+    arrival_turn: Option<ArrivalTurn>,
     message_permit: Option<Permit>,
     subscription_permit: Option<Permit>,
     proxy_permit: Option<OwnedSemaphorePermit>,
@@ -84,6 +91,7 @@ impl Requests {
             partial: Vec::new(),
             proxy: None,
             unmatched: 0,
+            arrival_turn: None,
             message_permit: None,
             subscription_permit: None,
             proxy_permit: None,
@@ -96,6 +104,10 @@ impl Requests {
         if self.partial.is_empty() {
             self.message_permit = None;
         }
+        // Until a stream names its proxy, nothing limits how many of them hold a frame.
+        if self.proxy_permit.is_none() {
+            self.wait_for_turn().await;
+        }
         if self.fill(PREFIX_BYTES).await.is_none() {
             return Ok(None);
         }
@@ -107,14 +119,29 @@ impl Requests {
         if self.message_permit.is_none() {
             self.message_permit = self.charge(length)?;
         }
+        if self.message_permit.is_none() && length > MIN_CHARGE.max(self.unread.len()) {
+            self.wait_for_turn().await;
+        }
         if self.fill(PREFIX_BYTES + length).await.is_none() {
             return Ok(None);
         }
+        self.arrival_turn = None;
 
         let bytes = Bytes::from(std::mem::take(&mut self.partial)).slice(PREFIX_BYTES..);
         let request =
             if length > SMALL_BYTES { run_blocking(|| decode(bytes)) } else { decode(bytes) };
         request.map(Some)
+    }
+
+    async fn wait_for_turn(&mut self) {
+        if self.arrival_turn.is_some() {
+            return;
+        }
+
+        let payer = self.caller.payer();
+        let client = self.zone.limits.arriving_by_client.acquire(&payer.client).await;
+        let group = self.zone.limits.arriving_by_group.acquire(&payer.group).await;
+        self.arrival_turn = Some(ArrivalTurn { _client: client, _group: group });
     }
 
     /// Reads until `partial` has `length` bytes. Returns `None` if the stream ends first.

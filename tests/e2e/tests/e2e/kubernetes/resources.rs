@@ -107,7 +107,13 @@ pub(super) async fn check_denial_without_injectors(cluster: &Cluster) -> Result<
         .await?
         .assert_stderr("failed calling webhook");
     permission("Deny").ok().await?;
-    cluster.run("kubectl -n kuma-system label meshtrafficpermission urgent chart=2").await?;
+    let target = json!({"kind": "MeshService", "name": "api"});
+    let patch = json!({"metadata": {"labels": {"chart": "2"}}, "spec": {"targetRef": target}});
+    cluster
+        .run(&format!(
+            "kubectl -n kuma-system patch meshtrafficpermission urgent --type merge -p '{patch}'"
+        ))
+        .await?;
     cluster.wait_for("kubectl -n kuma-system get meshtrafficpermission urgent", "True").await?;
     cluster.run("kubectl -n kuma-system delete meshtrafficpermission urgent").await?;
 
