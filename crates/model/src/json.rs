@@ -86,18 +86,17 @@ impl<'de> Visitor<'de> for UniqueKeysVisitor<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        let mut entries = Vec::new();
+        let mut fields = Map::new();
         while let Some(key) = map.next_key::<String>()? {
-            entries.push((key, map.next_value_seed(self)?));
-        }
-
-        // A map that grows by itself has room for at least three entries.
-        let mut fields = Map::with_capacity(entries.len());
-        for (key, value) in entries {
             if fields.contains_key(&key) {
                 return Err(A::Error::custom(format_args!("duplicate key {:?}", excerpt(&key))));
             }
-            fields.insert(key, value);
+            fields.insert(key, map.next_value_seed(self)?);
+        }
+
+        // A map that grows by itself has room for at least three entries, unlike a collected one.
+        if fields.len() == 1 {
+            fields = Map::from_iter(fields);
         }
         Ok(Value::Object(fields))
     }

@@ -1,10 +1,10 @@
 //! Preserves the CA of a mesh, so that Kuma and Higuma proxies trust each other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use higuma_model::{Kind, ReservedSecret, ca_certificate_key, ca_private_key_key};
+use higuma_model::{Kind, ReservedSecret, ca_certificate_key, ca_private_key_key, labels};
 use serde_json::{Value, json};
 
 use super::entry::{Entry, Outcome};
@@ -90,6 +90,46 @@ pub(super) fn preserve(entries: &mut [Entry], new_ca: bool) {
         secret.mark(Outcome::Changed, format!("renamed from {}, which is reserved", secret.name()));
         secret.body["name"] = unreserved(secret.name()).into();
     }
+}
+
+/// Labels the meshes that already share the key of a CA in the source, so that they can go on doing so. Returns a
+/// warning for each such key.
+pub(super) fn allow_shared(meshes: &mut BTreeMap<String, Vec<Entry>>) -> Vec<String> {
+    let mut users = BTreeMap::<String, BTreeSet<String>>::new();
+    for (mesh, entries) in meshes.iter() {
+        for key in provided_keys(entries) {
+            users.entry(key.to_owned()).or_default().insert(mesh.clone());
+        }
+    }
+
+    let mut warnings = Vec::new();
+    for names in users.into_values().filter(|names| names.len() > 1) {
+        for name in &names {
+            if let Some(mesh) = meshes.get_mut(name).and_then(|entries| entries.first_mut()) {
+                mesh.set_label(labels::SHARED_CA, "true");
+            }
+        }
+        warnings.push(format!(
+            "the meshes {} share a CA, so the zones and roles of one can impersonate the services of the others: \
+             after the migration, rotate each to its own CA",
+            Vec::from_iter(names).join(", ")
+        ));
+    }
+    warnings
+}
+
+/// Returns the encoded keys of the provided CAs. `entries` is as for [`preserve`].
+fn provided_keys(entries: &[Entry]) -> Vec<&str> {
+    let mesh = entries.first().filter(|first| first.is(Kind::Mesh));
+    let backends = mesh.and_then(|mesh| mesh.body["mtls"]["backends"].as_array());
+
+    let mut keys = Vec::new();
+    for backend in backends.into_iter().flatten() {
+        let name = &backend["conf"]["key"]["secret"];
+        let secret = entries.iter().find(|entry| entry.is(Kind::Secret) && name == entry.name());
+        keys.extend(secret.and_then(|secret| secret.body["data"].as_str()));
+    }
+    keys
 }
 
 fn unreserved(name: &str) -> String {

@@ -74,6 +74,7 @@ impl<'a> Plan<'a> {
         for entries in plan.meshes.values_mut() {
             plan_mesh(entries, plan.is_standalone, options);
         }
+        plan.warnings.extend(ca::allow_shared(&mut plan.meshes));
         if check_export {
             plan.check_export();
         }
