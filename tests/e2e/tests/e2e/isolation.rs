@@ -969,9 +969,12 @@ async fn names_that_differ_only_in_case_do_not_stall_the_egress() -> Result<()> 
     upper["name"] = "upper".into();
     upper["tags"]["kuma.io/service"] = "PARTNER".into();
 
-    lab.apply(&lower).await?;
-    apply(&lab, &upper.to_string(), WAIT).fails(5, "differ only in case").await?;
+    apply(&lab, &format!("{lower}\n---\n{upper}"), "--yes").ok().await?;
     lab.apply(&allow("another", "web")).await?;
+
+    lab.cli("delete externalservice upper --yes --wait").ok().await?;
+    apply(&lab, &upper.to_string(), WAIT).fails(5, "differ only in case").await?;
+    lab.apply(&allow("third", "web")).await?;
     lab.finish()
 }
 
