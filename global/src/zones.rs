@@ -116,6 +116,9 @@ impl ZoneRegistry {
     async fn create(&self, snapshot: &Snapshot, zone: &str) -> Result<(), CreateError> {
         let mut spec = Map::new();
         spec.insert("enabled".to_owned(), Value::Bool(true));
+        if let Some(meshes) = higuma_model::meshes_of_deleted_zone(snapshot, zone) {
+            spec.insert("meshes".to_owned(), meshes.into());
+        }
         let document = Document {
             kind: Kind::Zone,
             mesh: String::new(),

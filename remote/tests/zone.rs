@@ -397,6 +397,11 @@ async fn leave_responds_after_proxy_is_removed() {
         envoy.resources.borrow().get("listener").is_some_and(|resources| !resources.is_empty());
     assert!(has_listeners, "a draining proxy keeps its configuration");
     drop(envoy);
+
+    // It gets no further configuration, so nothing may wait for it.
+    let _reconnected = zone.connect("a", &web()).await.unwrap();
+    let progress = zone.rest("/_progress").await;
+    assert_eq!(progress["zones"]["east"]["proxies"], 0, "{progress}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -74,7 +74,7 @@ fn needs_escape(c: char) -> bool {
 }
 
 /// Escapes control characters. They occur only inside strings, so the JSON value is unchanged.
-fn escape_json(json: &str) -> String {
+pub(crate) fn escape_json(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {
         match needs_escape(c) {

@@ -48,7 +48,7 @@ pub use admission::{
     MAX_AVAILABLE_SERVICES_BYTES, MAX_RESOURCE_BYTES, MIRROR_PREFIX, Precondition, Principal,
     Rejection, Role, SendingZone, TransactionBuilder, attribute_to_zone, ca_certificate_key,
     ca_private_key_key, ca_revocations_key, ca_secret, ca_spares_key, cluster_keys,
-    is_internal_secret, owned_by, read_set, zone_ca_key, zone_ca_prefix,
+    is_internal_secret, meshes_of_deleted_zone, owned_by, read_set, zone_ca_key, zone_ca_prefix,
 };
 pub use backoff::Backoff;
 pub use cluster_name::{ClusterName, InvalidClusterName, PROXY_URI_PREFIX};

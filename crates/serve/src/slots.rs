@@ -1,8 +1,8 @@
 //! The connection slots of one listener.
 //!
 //! A connection is *protected* while it carries an authenticated request and its client is within
-//! its share. Every other connection is *evictable*, whatever it sends. When all slots are taken, a
-//! new connection evicts the oldest evictable one of the address that has the most.
+//! its share. Every other connection is *evictable*, whatever it sends. When all slots are taken, or
+//! too many connections are evictable, a new connection evicts one of the address that has the most.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
@@ -14,6 +14,13 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::budget::{Budget, Permit};
+
+/// Limits the memory that clients without a credential can hold. A connection takes up to about 100 KB.
+const MAX_EVICTABLE: usize = 2048;
+
+/// Only this many of an address's newest connections are evicted, oldest first. The older ones can thus finish
+/// their handshakes, even while many proxies behind one NAT keep reconnecting.
+const EVICTION_WINDOW: usize = MAX_EVICTABLE / 2;
 
 /// Returns the number of slots that can be protected. The rest let new clients authenticate.
 pub(crate) fn protected_slots(capacity: usize) -> usize {
@@ -32,6 +39,7 @@ struct Table {
     used: usize,
     /// By address, oldest first. No inner map is empty.
     evictable: HashMap<IpAddr, BTreeMap<u64, CancellationToken>>,
+    evictable_count: usize,
     last_position: u64,
 }
 
@@ -41,7 +49,8 @@ impl Table {
     fn evict(&mut self, new: IpAddr) -> Option<()> {
         let queues = self.evictable.iter();
         let (address, queue) = queues.max_by_key(|(ip, queue)| (queue.len(), **ip == new))?;
-        let (address, position) = (*address, *queue.keys().next()?);
+        let address = *address;
+        let position = *queue.keys().rev().take(EVICTION_WINDOW).min()?;
         self.dequeue(address, position)?.cancel();
         self.used -= 1;
         Some(())
@@ -49,6 +58,7 @@ impl Table {
 
     fn enqueue(&mut self, address: IpAddr, evicted: &CancellationToken) -> u64 {
         self.last_position += 1;
+        self.evictable_count += 1;
         self.evictable.entry(address).or_default().insert(self.last_position, evicted.clone());
         self.last_position
     }
@@ -56,11 +66,12 @@ impl Table {
     /// Returns `None` if the connection was already evicted.
     fn dequeue(&mut self, address: IpAddr, position: u64) -> Option<CancellationToken> {
         let queue = self.evictable.get_mut(&address)?;
-        let removed = queue.remove(&position);
+        let removed = queue.remove(&position)?;
         if queue.is_empty() {
             self.evictable.remove(&address);
         }
-        removed
+        self.evictable_count -= 1;
+        Some(removed)
     }
 }
 
@@ -74,7 +85,7 @@ impl Slots {
     pub(crate) fn acquire(self: &Arc<Self>, ip: IpAddr) -> Option<Arc<Slot>> {
         let address = network(ip);
         let mut table = self.table();
-        if table.used >= self.capacity {
+        if table.used >= self.capacity || table.evictable_count >= MAX_EVICTABLE {
             table.evict(address)?;
         }
         table.used += 1;
@@ -260,6 +271,19 @@ mod tests {
         greedy.extend((0..100).map(|_| connect("greedy")));
         assert!(!is_evicted(&other.slot));
         assert!(greedy[..52].iter().all(|request| !is_evicted(&request.slot)), "its own share");
+    }
+
+    #[test]
+    fn limits_unauthenticated_connections_below_the_capacity() {
+        let slots = Slots::new(65_536);
+        let other = slots.acquire(IP_B).unwrap();
+        let flood = Vec::from_iter((0..10_000).map(|_| slots.acquire(IP_A).unwrap()));
+
+        assert!(!is_evicted(&other));
+        assert_eq!(flood.iter().filter(|slot| !is_evicted(slot)).count(), MAX_EVICTABLE - 1);
+        for survivors in [&flood[..1000], &flood[9000..]] {
+            assert!(survivors.iter().all(|slot| !is_evicted(slot)));
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use higuma_api::progress::MeshVersions;
 use higuma_kds::inbox::{KnownZone, KnownZones, Verify, ZoneReport};
 use higuma_rest::expiry::Credentials;
 use prost::Message as _;
@@ -58,8 +59,13 @@ impl ReceivedReport {
             // Older nodes and clients know only these fields.
             report.pending = report.rejected.clone();
             (report.version, report.connected_version) = (0, 0);
-            report.mesh_versions.clear();
         }
+
+        let mut mesh_versions = MeshVersions(std::mem::take(&mut report.mesh_versions));
+        for mesh in &receipt.rejected_meshes {
+            mesh_versions.lower(mesh, 0);
+        }
+        report.mesh_versions = mesh_versions.0;
         self
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use higuma_api::progress::MeshVersions;
 use higuma_kds::batch::Verdict;
 use higuma_kds::inbox::{
     CompareTrigger, Flow, MAX_SKIPPED, Skipped, StreamEvent, Verified, ZoneEvent,
@@ -42,6 +43,8 @@ pub(super) struct Receipt {
     pub(super) updates: (u64, i64),
     /// A summary of the rejected resources.
     pub(super) rejected: Option<String>,
+    /// The meshes of those resources. [`MeshVersions::ALL`] stands for one that belongs to no mesh.
+    pub(super) rejected_meshes: BTreeSet<String>,
     /// The resources of other zones that were not delivered.
     pub(super) skipped: Vec<Skipped>,
 }
@@ -66,9 +69,7 @@ fn to_skipped(verdict: &Verdict, receiver: &Arc<str>, snapshot: &Snapshot) -> Op
 }
 
 /// Names the first rejected resource and counts the others.
-fn describe(verdicts: &[Verdict], snapshot: &Snapshot) -> Option<String> {
-    // Another zone must not be able to block this zone's progress.
-    let blocking: Vec<_> = verdicts.iter().filter(|item| !item.is_of_zone(snapshot)).collect();
+fn describe(blocking: &[&Verdict]) -> Option<String> {
     let (Verdict { r#type: kind, mesh, name, reason, .. }, others) = blocking.split_first()?;
     let mesh = if mesh.is_empty() { String::new() } else { format!(" in mesh {mesh}") };
     let more =
@@ -77,6 +78,24 @@ fn describe(verdicts: &[Verdict], snapshot: &Snapshot) -> Option<String> {
         "the zone rejected {kind} {name}{mesh} ({reason}){more}: fix or delete the resource, or \
          upgrade the zone"
     ))
+}
+
+fn owning_mesh(verdict: &Verdict) -> String {
+    let key = verdict.r#type.parse().map(|kind| Key::new(kind, &verdict.mesh, &verdict.name));
+    let mesh = key.as_ref().ok().and_then(Key::owning_mesh);
+    mesh.unwrap_or(MeshVersions::ALL).to_owned()
+}
+
+impl Receipt {
+    fn record_rejections(&mut self, verdicts: &[Verdict], zone: &Arc<str>, snapshot: &Snapshot) {
+        // Another zone must not be able to block this zone's progress.
+        let blocking = Vec::from_iter(verdicts.iter().filter(|item| !item.is_of_zone(snapshot)));
+        self.rejected = describe(&blocking);
+        self.rejected_meshes = blocking.into_iter().map(owning_mesh).collect();
+
+        let skipped = verdicts.iter().filter_map(|verdict| to_skipped(verdict, zone, snapshot));
+        self.skipped = skipped.take(MAX_SKIPPED).collect();
+    }
 }
 
 impl Stream {
@@ -158,10 +177,7 @@ impl Streams {
             }
             StreamEvent::Rejected(verdicts) => {
                 self.update_silently(&zone, stream, |stream| {
-                    stream.receipt.rejected = describe(&verdicts, snapshot);
-                    let skipped =
-                        verdicts.iter().filter_map(|verdict| to_skipped(verdict, &zone, snapshot));
-                    stream.receipt.skipped = skipped.take(MAX_SKIPPED).collect();
+                    stream.receipt.record_rejections(&verdicts, &zone, snapshot);
                 });
                 return false;
             }

@@ -416,7 +416,7 @@ impl ProxyStream {
         let _reusable = self.deferred.take();
         let view = self.zone.views.borrow().clone();
         if !self.is_stored_in(&view) {
-            if self.registration == Registration::Registered {
+            if self.registration == Registration::Registered || self.connection.is_leaving() {
                 // The proxy acknowledges no further versions, so stop waiting for it.
                 self.registration = Registration::Removed;
                 self.zone.acks.remove(self.connection.key(), self.connection.stream());
@@ -520,8 +520,11 @@ impl ProxyStream {
         if is_current && let Some(unacked_since) = self.unacked_since.take() {
             self.zone.metrics.acknowledged(unacked_since.elapsed());
         }
-        // A superseded stream no longer reports for the proxy.
-        if self.registration == Registration::Removed || !self.connection.is_current() {
+        // A superseded stream no longer reports for the proxy, and nothing waits for one that is leaving.
+        if self.registration == Registration::Removed
+            || !self.connection.is_current()
+            || self.connection.is_leaving()
+        {
             return;
         }
         let nacks = self.session.nacks();

@@ -24,6 +24,16 @@ pub(crate) struct Request {
     /// Whether each server gets the whole timeout, instead of a share.
     pub(super) is_slow: bool,
     pub(super) effect: Effect,
+    pub(super) decoding: Decoding,
+}
+
+/// How the body of a successful response is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Decoding {
+    /// As JSON, or else as the plain text that the server says it is.
+    Json,
+    /// Into one string.
+    Text,
 }
 
 /// What a request does, which decides whether it is sent again after an unknown outcome.
@@ -142,6 +152,7 @@ impl Request {
             key: None,
             is_slow: false,
             effect: Effect::Read,
+            decoding: Decoding::Json,
         }
     }
 
@@ -187,6 +198,11 @@ impl Request {
     /// whole timeout.
     pub(crate) fn inspection(self) -> Self {
         Self { effect: Effect::Read, ..self.slow() }
+    }
+
+    /// Leaves the response unparsed. Parsed JSON can take a hundred times the memory of its text.
+    pub(crate) fn unparsed(self) -> Self {
+        Self { decoding: Decoding::Text, ..self }
     }
 
     /// Gives each server the whole timeout.

@@ -475,6 +475,10 @@ impl Client {
             Ok(body) => body,
             Err(reason) => return Outcome::Unknown(reason),
         };
+        if head.status.is_success() && request.decoding == call::Decoding::Text {
+            return head.success(String::from_utf8_lossy(&body).into());
+        }
+
         let is_timeout = head.status == StatusCode::GATEWAY_TIMEOUT;
         match head.outcome(server, body) {
             Outcome::Unknown(reason) if is_timeout && !request.is_write() => {
@@ -522,6 +526,12 @@ impl ResponseHead {
         }
     }
 
+    fn success(&self, body: Value) -> Outcome {
+        let Self { status, version, modified_at, .. } = *self;
+        let created = status == StatusCode::CREATED;
+        Outcome::Success(ApiResponse { created, version, modified_at, body })
+    }
+
     fn outcome(self, server: &Url, body: Vec<u8>) -> Outcome {
         let text = String::from_utf8_lossy(&body);
         let json: Option<Value> = serde_json::from_slice(&body).ok();
@@ -532,9 +542,7 @@ impl ResponseHead {
                     "response is not JSON; check that the server is a control plane".to_owned(),
                 );
             };
-            let (version, modified_at) = (self.version, self.modified_at);
-            let created = self.status == StatusCode::CREATED;
-            return Outcome::Success(ApiResponse { created, version, modified_at, body });
+            return self.success(body);
         }
         let rejection =
             Rejection::parse(self.status, json.as_ref(), &text, address::display(server));

@@ -8,7 +8,9 @@ mod quotas;
 
 use higuma_api::query::RetainedResources;
 use higuma_model::{Key, Kind, Scope};
+use higuma_serve::{MAX_JSON_VALUES, count_json_values};
 use reqwest::Method;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
@@ -65,17 +67,38 @@ async fn envoy(session: &Session, args: &InspectArgs, view: ProxyView) -> Result
         _ => return Err(Failure::usage("--type requires a dataplane, zoneingress or zoneegress")),
     };
     let request = |key: &Key| {
-        let request = Request::resource(Method::GET, key).inspection();
+        let request = Request::resource(Method::GET, key).inspection().unparsed();
         match view {
             ProxyView::Stats => request.segment("stats"),
             ProxyView::Clusters => request.segment("clusters"),
             _ => request.segment("xds").query("include_eds", args.include_eds.to_string()),
         }
     };
-    match find(&session.client, &key, request).await?.1.body {
-        Value::String(text) if args.output == Format::Table => print(text),
-        body => print(output::value(&body, args.output)?),
+    let (_, response) = find(&session.client, &key, request).await?;
+    let page = response.body.as_str().unwrap_or_default();
+    match (view, args.output) {
+        (ProxyView::ConfigDump, format) => print(format_config_dump(page, format)?),
+        (_, Format::Table) => print(page),
+        (_, format) => print(output::value(&response.body, format)?),
     }
+}
+
+/// Formats a config dump within bounded memory, because the proxy's owner decides what it contains.
+fn format_config_dump(json: &str, format: Format) -> Result<String, Failure> {
+    let malformed = |error: serde_json::Error| {
+        Failure::error(format!("the proxy's config dump is not valid JSON: {error}"))
+    };
+    if format != Format::Yaml {
+        serde_json::from_str::<IgnoredAny>(json).map_err(malformed)?;
+        return Ok(output::escape_json(json));
+    }
+
+    if count_json_values(json.as_bytes()) > MAX_JSON_VALUES {
+        return Err(Failure::error(format!(
+            "the config dump has more than {MAX_JSON_VALUES} values, too many to convert to YAML: use -o json"
+        )));
+    }
+    output::value(&serde_json::from_str(json).map_err(malformed)?, format)
 }
 
 /// Formats the status of one zone or proxy.
@@ -193,5 +216,21 @@ async fn fill_missing_versions(client: &Client, request: &Request, items: &mut [
         if let Ok(peer_items) = list_at(client, server, &request).await {
             overview::merge(items, &peer_items);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_a_config_dump_only_if_it_is_small() {
+        assert_eq!(format_config_dump(r#"{"a": 1}"#, Format::Yaml).unwrap().trim(), "a: 1");
+        format_config_dump("{", Format::Json).unwrap_err();
+
+        let large = format!("[{}0]", "{},".repeat(MAX_JSON_VALUES));
+        assert_eq!(format_config_dump(&large, Format::Json).unwrap(), large);
+        let failure = format_config_dump(&large, Format::Yaml).unwrap_err();
+        assert!(failure.message.contains("use -o json"), "{}", failure.message);
     }
 }

@@ -40,7 +40,7 @@ pub use role::Role;
 pub use secret::is_internal_secret;
 pub(crate) use source::application_namespace;
 pub use source::{CLUSTER_KEYS_PREFIX, MIRROR_PREFIX, cluster_keys};
-pub use zone::owned_by;
+pub use zone::{meshes_of_deleted_zone, owned_by};
 
 /// Maximum size of a resource's name, labels and canonical spec. It is below the transaction and
 /// KDS batch limits, so every accepted resource can be replicated and synced.

@@ -5,12 +5,23 @@ use crate::resource::{Owner, Resource};
 use crate::snapshot::{ClusterId, Snapshot};
 use crate::spec::ZoneInsight;
 use crate::transaction::{Operation, ReplacedStore, Transaction};
-use crate::{Key, Kind};
+use crate::{Audience, Draft, Key, Kind, Labels, SecretBytes, Spec};
 
 /// Returns the resources that a zone owns, ordered by kind, mesh and name.
 pub fn owned_by<'a>(snapshot: &'a Snapshot, zone: &str) -> impl Iterator<Item = &'a Resource> {
     let owner = Owner::zone(zone);
     snapshot.iter().map(AsRef::as_ref).filter(move |resource| resource.owner == owner)
+}
+
+/// Returns the `meshes` that a Zone had when it was last deleted, or `None` if it had no such limit. The holder of its
+/// certificate can register it again, and must not gain further meshes that way.
+pub fn meshes_of_deleted_zone(snapshot: &Snapshot, zone: &str) -> Option<Vec<String>> {
+    let stored = snapshot.get(&retained_meshes_key(zone))?.secret()?;
+    serde_json::from_slice(&stored.bytes).ok()
+}
+
+fn retained_meshes_key(zone: &str) -> Key {
+    Key::new(Kind::GlobalSecret, "", &format!("zone-meshes-{zone}"))
 }
 
 impl Admission<'_> {
@@ -61,7 +72,26 @@ impl Admission<'_> {
         self.require_offline(zone, reason, transaction)?;
         transaction.checks.push(self.unchanged_check(zone));
         transaction.operations.push(Operation::DeleteZone(zone.name().into()));
+        transaction.operations.extend(self.retain_meshes(zone.name()));
         Ok(())
+    }
+
+    /// Returns the write that records the `meshes` of a Zone that is being deleted, if one is needed.
+    fn retain_meshes(&self, zone: &str) -> Option<Operation> {
+        let key = retained_meshes_key(zone);
+        let meshes = self.snapshot.zone(zone).meshes;
+        if meshes.is_empty() {
+            return self.snapshot.get(&key).is_some().then_some(Operation::Delete(key));
+        }
+
+        let bytes = serde_json::to_vec(&meshes).expect("invariant: strings serialize");
+        Some(Operation::Put(Draft {
+            key,
+            labels: Labels::new(),
+            audience: Audience::None,
+            spec: Spec::Secret(SecretBytes::plain(&bytes)),
+            status: None,
+        }))
     }
 
     /// Rejects a connected zone, and adds a check that fails if it connects before apply time.

@@ -89,16 +89,10 @@ fn warnings(
 /// Warns if a zone that was limited to some meshes no longer is.
 fn lifted_restriction_warning(before: &Snapshot, after: &Snapshot, key: &Key) -> Option<String> {
     let zone = key.name();
-    if before.zone(zone).meshes.is_empty() || !after.zone(zone).meshes.is_empty() {
-        return None;
-    }
-
-    Some(match after.get(key) {
-        Some(_) => format!("zone {zone} may now serve all meshes, and gets a CA for each"),
-        None => format!(
-            "if zone {zone} registers again, it may serve all meshes: prevent that with `higuma zone revoke {zone}`"
-        ),
-    })
+    let was_limited = !before.zone(zone).meshes.is_empty();
+    let is_unlimited = after.get(key).is_some() && after.zone(zone).meshes.is_empty();
+    (was_limited && is_unlimited)
+        .then(|| format!("zone {zone} may now serve all meshes, and gets a CA for each"))
 }
 
 /// Warns about a MeshMultiZoneService that a Service of any Kubernetes namespace can join.

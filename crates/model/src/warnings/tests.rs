@@ -44,9 +44,6 @@ fn zone_does_not_silently_get_all_meshes() {
     let spec = crate::Spec::Json(r#"{"meshes":["shop"]}"#.into());
     let state = snapshot([Resource { spec, ..unlimited.clone() }]);
 
-    let mut deleted = state.clone();
-    deleted.remove(&unlimited.key, state.version() + 1);
-    assert!(change_warnings(&state, &deleted, &[])[0].contains("if zone north registers again"));
     assert!(warnings_for(&state, unlimited)[0].contains("may now serve all meshes"));
 }
 

@@ -15,6 +15,7 @@ mod handshakes;
 mod in_flight;
 mod order;
 mod partial;
+mod rejection;
 mod resumed_moves;
 mod subscription;
 mod table;

@@ -7,6 +7,7 @@ use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 
 use super::client_state::ClientState;
 use super::in_flight::{AckStatus, InFlight};
+use super::rejection::{InvalidResource, Rejection};
 use super::table::Table;
 use crate::config::{Encoded, NamedResource, ResourceType, Resources};
 
@@ -18,9 +19,6 @@ pub(super) const MAX_NAMES_BYTES: usize = 4 << 20;
 
 /// Number of recorded NACKs above which outdated ones are pruned. That many likely share one cause.
 pub(super) const MAX_REJECTED: usize = 1024;
-
-/// Maximum stored length of a NACK message.
-const MAX_ERROR_BYTES: usize = 4096;
 
 /// Precedes the version of a resource whose acknowledgment is ignored, so that it equals no desired version.
 const SENT_EARLY: &str = "unconfirmed-";
@@ -42,7 +40,7 @@ pub(super) struct Subscription {
     reported_missing: BTreeSet<Arc<str>>,
     /// NACK messages by name and version. A resource may alternate between rejected versions.
     rejected: BTreeMap<Arc<str>, BTreeMap<String, String>>,
-    /// Halves of rejected responses, resent in turn to isolate the invalid resources.
+    /// Parts of rejected responses, resent in turn to isolate the invalid resources.
     bisect_queue: VecDeque<Vec<NamedResource>>,
     /// Whether the initial response was sent.
     responded: bool,
@@ -97,24 +95,21 @@ impl Subscription {
         AckStatus::Accepted { removed }
     }
 
-    fn reject(&mut self, mut in_flight: InFlight, error: &str) {
+    fn reject(&mut self, in_flight: InFlight, error: &str) {
         // A removal has no content to reject, so it is not resent.
         for name in &in_flight.removed {
             self.table.set_acked(name, None);
         }
         self.dirty.extend(in_flight.removed.iter().cloned());
         self.dirty.extend(in_flight.upserts.iter().map(|(name, _)| name.clone()));
-        match in_flight.upserts.len() {
-            0 => {}
-            1 => {
-                let (name, encoded) = in_flight.upserts.remove(0);
-                let error = error.chars().take(MAX_ERROR_BYTES / 4).collect();
-                self.rejected.entry(name).or_default().insert(encoded.version().to_owned(), error);
-            }
-            len => {
-                let second = in_flight.upserts.split_off(len / 2);
-                self.bisect_queue.push_front(second);
-                self.bisect_queue.push_front(in_flight.upserts);
+
+        let rejection = Rejection::new(in_flight.upserts, error);
+        for InvalidResource { resource: (name, encoded), reason } in rejection.invalid {
+            self.rejected.entry(name).or_default().insert(encoded.version().to_owned(), reason);
+        }
+        for group in rejection.retries.into_iter().rev() {
+            if !group.is_empty() {
+                self.bisect_queue.push_front(group);
             }
         }
     }

@@ -388,6 +388,67 @@ fn isolates_invalid_resource() {
     assert_eq!(summarize(&lds), ["Listener +l"], "m refers to the rejected cluster");
 }
 
+/// Sends an egress the clusters `MESH-NAME`. It rejects those with `bad` in their name, with the error that `describe`
+/// returns for them. Returns the number of responses.
+fn load_at_egress(
+    session: &mut Session,
+    names: &[String],
+    describe: impl Fn(&[&str]) -> String,
+) -> usize {
+    let mut config = Config::default();
+    for name in names {
+        let (mesh, _) = name.split_once('-').unwrap();
+        let cluster = Cluster { name: name.clone(), ..Default::default() };
+        let refs = References { mesh: Some(mesh.into()), ..References::default() };
+        config.clusters.insert(name.as_str().into(), Encoded::new(cluster, refs));
+    }
+    session.on_config(config, at_version(1));
+
+    let mut responses = 0;
+    let mut sent = session.request(subscribe(Cds, &[]));
+    while let Some(response) = sent.pop() {
+        responses += 1;
+        let names = response.resources.iter().map(|resource| resource.name.as_str());
+        let invalid = Vec::from_iter(names.filter(|name| name.contains("bad")));
+        let reply =
+            if invalid.is_empty() { ack(&response) } else { nack(&response, &describe(&invalid)) };
+        sent = session.request(reply);
+    }
+    responses
+}
+
+#[test]
+fn finds_many_invalid_clusters_with_few_responses() {
+    let mut names = Vec::from_iter((0..700).map(|number| format!("a-{number:03}bad")));
+    names.extend(["a-350good".to_owned(), "b-good".to_owned()]);
+    let describe = |invalid: &[&str]| {
+        let reasons = Vec::from_iter(invalid.iter().map(|name| format!("{name}: {:x<100}", "")));
+        let error = format!("Error adding/updating cluster(s) {}", reasons.join(", "));
+        error.chars().take(4096).collect()
+    };
+
+    let mut session = Session::new();
+    let responses = load_at_egress(&mut session, &names, describe);
+    assert!(responses < 70, "{responses}");
+
+    let nacks = session.nacks();
+    assert_eq!(nacks.len(), 700);
+    assert!(nacks.iter().all(|nack| nack.name.ends_with("bad")));
+    assert_eq!(nacks[1].error, format!("a-001bad: {:x<100}", ""));
+    assert!(session.subscription(Cds).has("a-350good") && session.subscription(Cds).has("b-good"));
+}
+
+#[test]
+fn error_cannot_blame_the_cluster_of_another_mesh() {
+    let names = ["a-bad", "a-good", "b-good"].map(str::to_owned);
+    let describe = |_: &[&str]| "Error adding/updating cluster(s) a-bad: x, b-good: y".to_owned();
+
+    let mut session = Session::new();
+    load_at_egress(&mut session, &names, describe);
+    assert_eq!(Vec::from_iter(session.nacks().iter().map(|nack| &*nack.name)), ["a-bad"]);
+    assert!(session.subscription(Cds).has("b-good"));
+}
+
 #[test]
 fn reconnect_resumes_from_initial_versions() {
     let config = config("a b@2", "l>a", "");

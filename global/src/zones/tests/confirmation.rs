@@ -82,6 +82,7 @@ async fn deliver(global: &Global, zone_cp: &TestZone, operation: Operation) -> V
         cluster_id,
         received,
         version: received,
+        mesh_versions: higuma_api::progress::MeshVersions::new(received).0,
         ..Default::default()
     });
     let reported = |all: &Value| all["zones"]["east"]["received"].as_u64() >= Some(version);
@@ -105,6 +106,7 @@ async fn rejected_resource_blocks_delivery_until_fixed() {
             let east = deliver(&global, &zone_cp, Operation::Put(draft)).await;
             assert!(east["rejected"].to_string().contains("rejected Mesh bad"), "{east}");
             assert!(east["version"] == 0 && east["upToDate"] == false, "{east}");
+            assert_eq!(east["meshVersions"], json!({"": east["received"], "bad": 0}));
         }
         let east = deliver(&global, &zone_cp, remedy).await;
         assert!(east["rejected"].is_null() && east["version"] == east["received"], "{east}");

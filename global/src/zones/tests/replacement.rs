@@ -109,6 +109,22 @@ async fn cascading_delete_removes_resources_and_frees_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn deleted_zone_registers_again_with_the_same_meshes() {
+    let global = Global::start().await;
+    for meshes in [vec!["default".to_owned()], Vec::new()] {
+        let zone = Zone { meshes: meshes.clone(), ..Zone::default() };
+        put(&global.store, Role::Global, "east", &zone).await;
+        assert_eq!(global.call("DELETE", "/zones/east?cascade=true").await, json!({}));
+
+        let mut zone_cp = TestZone::empty(&global).await;
+        zone_cp.wait_synced().await;
+        global.wait_until("online", |state| online(state) == Some(true)).await;
+        assert_eq!(global.store.snapshot().zone("east").meshes, meshes);
+        drop(zone_cp.stop(&global).await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rejects_data_dir_of_another_zone() {
     let global = Global::start().await;
     let zone_cp = TestZone::start(&global).await;

@@ -228,15 +228,16 @@ impl Zone {
             Some(_) => (true, self.received),
             None => (false, version),
         };
+        let is_scope_confirmed = scope.is_confirmed(&self.mesh_versions, version);
         if let Some(reason) = self.fenced.as_ref().filter(|_| !is_local) {
             status.add(State::Late, format!("fenced: {reason}"));
-        } else if let Some(reason) = &self.rejected {
+        } else if let Some(reason) = self.rejected.as_ref().filter(|_| !is_scope_confirmed) {
             status.add(State::Late, reason.clone());
         } else if self.received < upstream {
             status.add(State::Late, format!("control plane is at version {}", self.received));
         } else if target == WaitTarget::Proxies {
             self.check_proxies(&mut status, version, upstream);
-            if !status.is_settled() && scope.is_confirmed(&self.mesh_versions, version) {
+            if !status.is_settled() && is_scope_confirmed {
                 status.state = State::Confirmed;
                 status.done = status.total;
                 status.reasons = vec![OTHER_MESHES.to_owned()];

@@ -84,6 +84,20 @@ fn only_confirmed_delivery_is_success() {
 }
 
 #[test]
+fn rejected_resource_delays_only_its_own_mesh() {
+    let versions = json!({"": 12, "shop": 0});
+    let progress = east(json!({"version": 0, "rejected": "Mesh shop", "meshVersions": versions}));
+    for target in [WaitTarget::Proxies, WaitTarget::Zones] {
+        let state = |mesh: &str| {
+            let mut tracker = Tracker::new(Scope::of(&[Key::mesh_resource(mesh)]));
+            tracker.statuses(&progress, target, 12)[0].state
+        };
+        assert_eq!(state("shop"), State::Late);
+        assert_eq!(state("other"), State::Confirmed);
+    }
+}
+
+#[test]
 fn reports_proxy_removed_during_wait() {
     let mut tracker = Tracker::default();
     let mut poll = |removed: Value| {
