@@ -78,6 +78,7 @@ pub(crate) async fn serve(
     let routes = scheduling::layer(routes.prepare().into_axum_router());
     let routes = authn::layer(routes.layer(limit), authenticator);
     let server = HttpServer::new(listener, routes)
+        .http2()
         .authenticated_by_transport()
         .max_streams(MAX_STREAMS)
         .turns_by_address()

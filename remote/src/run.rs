@@ -149,6 +149,7 @@ fn proxy_server(zone: &Arc<Zone>, listener: TcpListener, transport: &Transport) 
     let server =
         HttpServer::new(listener, routes).tls(transport.rustls_server(ClientAuth::Optional));
     server
+        .http2()
         .primary()
         .small_buffers()
         .turns_by_address()

@@ -8,6 +8,8 @@ pub const REVOKED: &str = "the token is revoked";
 /// An operator has given the proxy's name to a Dataplane of another identity.
 pub const NOT_COVERED: &str =
     "is registered with tags or labels that this credential does not cover";
+/// The pod was deleted, or its labels no longer define this proxy.
+pub const POD_IS_GONE: &str = "does not know pod";
 /// Another process has the proxy's name.
 pub const NAME_IN_USE: &str = "is held by another running proxy";
 /// Another proxy has one of the proxy's addresses.

@@ -92,7 +92,7 @@ pub(crate) async fn run(args: DemoAppArgs) -> anyhow::Result<()> {
     let listener = listen::bind(bind, "demo-app", "--bind").await?;
     tracing::info!(%bind, "serving");
     let mut tasks = Tasks::new();
-    let server = HttpServer::new(listener, router).max_connections(MAX_CONNECTIONS);
+    let server = HttpServer::new(listener, router).http2().max_connections(MAX_CONNECTIONS);
     tasks.spawn("HTTP", server.run(tasks.token()));
     tasks.run_until_signal(DRAIN_TIMEOUT).await
 }

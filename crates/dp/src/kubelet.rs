@@ -25,8 +25,6 @@ use crate::{Admin, AdminAddress, ControlPlane, ProxyDocument, call};
 
 /// The kubelet needs only a few, but a burst from its address must not evict a connection before its request is read.
 const MAX_CONNECTIONS: usize = 512;
-/// The kubelet uses HTTP/1.1.
-const MAX_STREAMS: u32 = 4;
 /// Shorter than the timeout of the startup probe.
 const START_TIMEOUT: Duration = Duration::from_secs(8);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -178,7 +176,6 @@ impl KubeletArgs {
         Ok(Some(
             HttpServer::new(listener, routes)
                 .max_connections(MAX_CONNECTIONS)
-                .max_streams(MAX_STREAMS)
                 .small_buffers()
                 .turns_except_for(&probe_paths),
         ))

@@ -32,7 +32,7 @@ use crate::host::DEFAULT_CAPABILITIES;
 use crate::ports::Ports;
 use crate::scrape::IssuedConfigs;
 use crate::status::{Link, Status};
-use crate::upstream_limit::{FileLimit, UpstreamLimiter};
+use crate::upstream_limit::{FileLimit, PART_SEPARATOR, UpstreamLimiter};
 use crate::{AdminAddress, ControlPlane, lock};
 pub(crate) use accepted::{AckTracker, Resources};
 use socket::Downstream;
@@ -87,6 +87,8 @@ struct Session {
     has_closed_inbounds: AtomicBool,
     /// Services that were logged as having no instances.
     missing: Mutex<BTreeSet<String>>,
+    /// The nonce of the response that is being sent in parts, once Envoy has rejected one of them.
+    rejected_part: Mutex<Option<String>>,
 }
 
 /// The replica to try first or last.
@@ -103,6 +105,19 @@ enum CloseReason {
     Envoy,
     Failed(String),
     Rejected(String),
+}
+
+/// Turns Envoy's rejection of a part into one of the whole response, and returns the nonce of that. Other meshes then
+/// need not wait while Envoy fails to load the rest.
+fn reject_whole(message: &mut Bytes) -> Result<Option<String>, DecodeError> {
+    let request = wire::Request::decode(message.clone())?;
+    let part_of = request.nonce.split_once(PART_SEPARATOR).filter(|_| request.error.is_some());
+    let Some((nonce, _)) = part_of else { return Ok(None) };
+
+    // Of two values for a field, the last counts.
+    let amendment = wire::Request { nonce: nonce.to_owned(), ..wire::Request::default() };
+    *message = [&message[..], &amendment.encode_to_vec()].concat().into();
+    Ok(Some(amendment.nonce))
 }
 
 impl From<tonic::Status> for CloseReason {
@@ -239,7 +254,7 @@ impl Relay<'_> {
             // The replica may be honest, and may already have a new certificate.
             () = connection.revoked() => CloseReason::Handover(connection.address.clone()),
             Some(closed) = handover => closed,
-            Err(closed) = self.forward_requests(&mut envoy.requests, requests) => closed,
+            Err(closed) = self.forward_requests(&mut envoy.requests, requests, session) => closed,
             Err(closed) = to_envoy => closed,
             never = answers => match never {},
         };
@@ -254,15 +269,25 @@ impl Relay<'_> {
         &self,
         from: &mut Reader,
         to: &mpsc::Sender<Bytes>,
+        session: &Session,
     ) -> Result<(), CloseReason> {
         // The first request identifies the proxy, so the agent's own follows it.
         let mut own = lock(self.accepted).request_names();
-        while to.send(self.receive(from).await?).await.is_ok() {
+        loop {
+            let mut message = self.receive(from).await?;
+            if self.upstreams.is_some()
+                && let Some(nonce) = reject_whole(&mut message)?
+            {
+                *lock(&session.rejected_part) = Some(nonce);
+            }
+
+            if to.send(message).await.is_err() {
+                return Ok(());
+            }
             if let Some(request) = own.take() {
                 drop(to.send(request).await);
             }
         }
-        Ok(())
     }
 
     async fn forward_responses(
@@ -289,7 +314,7 @@ impl Relay<'_> {
             match listeners::claim(self.ports, &mut response)? {
                 // If the replica has closed the stream, the next read reports why.
                 Some(nack) => drop(replies.send(nack).await),
-                None => self.send(to, message).await?,
+                None => self.send_in_parts(to, message, session).await?,
             }
             if !session.responded.swap(true, Relaxed) {
                 session.silent_streams.store(0, Relaxed);
@@ -313,15 +338,32 @@ impl Relay<'_> {
         Ok(message)
     }
 
+    /// Sends a response that does not come from the zone, so that no rejection is forwarded.
     async fn send(&self, envoy: &mpsc::Sender<Bytes>, message: Bytes) -> Result<(), CloseReason> {
+        self.send_in_parts(envoy, message, &Session::default()).await
+    }
+
+    async fn send_in_parts(
+        &self,
+        envoy: &mpsc::Sender<Bytes>,
+        message: Bytes,
+        session: &Session,
+    ) -> Result<(), CloseReason> {
         let response = wire::Response::decode(message.clone())?;
         self.scrapes.record(&response.type_url, &response.resources)?;
         if let Some(upstreams) = self.upstreams
             && let Some(limit) = FileLimit::inherited()
         {
             upstreams.record(&response)?;
+            lock(&session.rejected_part).take();
             for part in upstreams.split(&response, limit) {
                 upstreams.wait_until_idle().await;
+                // The zone sends the rest again, except for removals.
+                if lock(&session.rejected_part).as_ref() == Some(&response.nonce)
+                    && response.removed.is_empty()
+                {
+                    return Ok(());
+                }
                 self.deliver(envoy, part.encode_to_vec().into()).await?;
             }
         }

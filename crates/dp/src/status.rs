@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use higuma_api::rejection::{ADDRESS_IN_USE, NAME_IN_USE, NOT_COVERED, REVOKED};
+use higuma_api::rejection::{ADDRESS_IN_USE, NAME_IN_USE, NOT_COVERED, POD_IS_GONE, REVOKED};
 use higuma_serve::{Metrics, Readiness};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -79,9 +79,10 @@ impl Status {
     }
 
     fn schedule_eviction(&self, reason: &str) {
-        let grace = if reason.contains(REVOKED) || reason.contains(NOT_COVERED) {
+        let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| reason.contains(phrase));
+        let grace = if mentions(&[REVOKED, NOT_COVERED, POD_IS_GONE]) {
             CREDENTIAL_GRACE
-        } else if reason.contains(NAME_IN_USE) || reason.contains(ADDRESS_IN_USE) {
+        } else if mentions(&[NAME_IN_USE, ADDRESS_IN_USE]) {
             CONFLICT_GRACE
         } else {
             return;
@@ -101,7 +102,7 @@ impl Status {
         matches!(*self.link.borrow(), Link::Rejected(_))
     }
 
-    /// Returns whether the zone rejects the proxy because its credential is revoked, or its name or address
+    /// Returns whether the zone rejects the proxy because its credential is revoked, its pod is gone, or its name or address
     /// belongs to another. The zone no longer waits for such a proxy to confirm a change.
     pub(crate) fn is_evicted(&self) -> bool {
         lock(&self.evicted_at).is_some_and(|deadline| Instant::now() >= deadline)

@@ -22,6 +22,9 @@ use tokio::time::{Instant, timeout_at};
 use crate::relay::wire::{CLUSTER, LISTENER, Response, TypedResource};
 use crate::{Admin, AdminError, lock};
 
+/// Precedes the number of a part in its nonce.
+pub(crate) const PART_SEPARATOR: &str = "-part-";
+
 /// An assumed upper bound on the rate at which Envoy opens connections.
 const CONNECTIONS_PER_MILLISECOND: u64 = 30;
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -156,7 +159,7 @@ impl UpstreamLimiter {
     /// Returns the clusters of a large response in parts, to send ahead of it, each after [`Self::wait_until_idle`].
     ///
     /// No limit can change while Envoy loads a response. It skips the clusters that it already has, so the response
-    /// itself is then quick. The zone ignores the nonces of the parts.
+    /// itself is then quick. The zone ignores the acknowledgments of the parts.
     pub(crate) fn split(&self, response: &Response, limit: FileLimit) -> Vec<Response> {
         let mut parts = Vec::new();
         // A starting Envoy would treat the first part as all its clusters.
@@ -172,7 +175,7 @@ impl UpstreamLimiter {
             if bytes >= limit.max_part_bytes() {
                 parts.push(Response {
                     type_url: CLUSTER.to_owned(),
-                    nonce: format!("{}-part-{}", response.nonce, parts.len()),
+                    nonce: format!("{}{PART_SEPARATOR}{}", response.nonce, parts.len()),
                     resources: std::mem::take(&mut resources),
                     removed: Vec::new(),
                 });

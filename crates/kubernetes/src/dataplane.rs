@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use higuma_api::rejection::POD_IS_GONE;
 use higuma_model::spec::{
     Dataplane, Inbound, PROTOCOL_TAG, SERVICE_TAG, Tags, TransparentProxying,
     VERIFIED_ACCOUNT_LABEL,
@@ -80,7 +81,7 @@ pub struct PodProxy {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PodError {
     /// The pod was deleted, has no network namespace of its own, or is so new that its event has not arrived.
-    #[error("the zone does not know pod {0} with this UID and the label {PROXY_LABEL}")]
+    #[error("the zone {POD_IS_GONE} {0} with this UID and the label {PROXY_LABEL}")]
     Unknown(String),
     /// A later attempt may succeed.
     #[error("{0}")]

@@ -37,8 +37,6 @@ use pod::{CONTAINER_PATCHES, Injection};
 const MAX_REVIEW_BYTES: usize = 7 << 20;
 /// Each patch costs a request to the API server.
 const MAX_PATCHES: usize = 16;
-/// Each stream of a connection can hold a part of an unread response.
-const MAX_STREAMS: u32 = 8;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Run the admission webhooks on Kubernetes.
@@ -139,7 +137,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         let listener = listen::bind(address, "the webhooks", "--port").await?;
         let server =
             HttpServer::new(listener, routes).tls(transport.rustls_server(ClientAuth::None));
-        let server = server.small_buffers().max_streams(MAX_STREAMS).turns_by_address();
+        let server = server.small_buffers().turns_by_address();
         tasks.spawn("webhooks", server.run(tasks.token()));
         tasks.spawn("TLS files", transport.watch_files(tasks.token()));
     }

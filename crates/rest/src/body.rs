@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use higuma_model::{MAX_TRANSACTION_BYTES, Precondition, UniqueKeys, Violation};
+use higuma_serve::http::read_body;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+use http_body_util::{LengthLimitError, Limited};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -21,19 +22,18 @@ pub(crate) const MAX_BODY: usize = MAX_TRANSACTION_BYTES;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn read(body: Body) -> Result<Bytes, ApiError> {
-    let collected = timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY).collect()).await;
-    let collected = collected.map_err(|_| {
+    let read = timeout(BODY_TIMEOUT, read_body(Limited::new(body, MAX_BODY))).await;
+    let read = read.map_err(|_| {
         let detail = format!("timed out reading the body after {} s", BODY_TIMEOUT.as_secs());
         ApiError::new(StatusCode::REQUEST_TIMEOUT, "Request timeout", detail)
     })?;
-    let collected = collected.map_err(|error| {
+    read.map_err(|error| {
         if error.is::<LengthLimitError>() {
             let detail = format!("the body is larger than {MAX_BODY} bytes");
             return ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "Bad Request", detail);
         }
         ApiError::bad_request(format!("failed to read the body: {error}"))
-    })?;
-    Ok(collected.to_bytes())
+    })
 }
 
 pub(crate) fn json(body: &Bytes) -> Result<Value, ApiError> {

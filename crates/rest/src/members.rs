@@ -91,6 +91,7 @@ pub fn members_tls(transport: &Transport, names: Option<MemberNames>) -> Tls {
     let serve: Serve = Box::new(|listener, routes, revocation, stop| {
         let router = routes.prepare().into_axum_router().layer(map_request(attach_certificate));
         let task = HttpServer::new(listener, router)
+            .http2()
             .tls_with_revocation(server, revocation)
             .authenticated_by_transport()
             .pings(PING_INTERVAL, PING_TIMEOUT)

@@ -20,8 +20,6 @@ use crate::Json;
 
 /// Connection limit. A process has only a few probes and scrapers.
 const MAX_CONNECTIONS: usize = 64;
-/// Each unread response holds a copy of the metrics.
-const MAX_STREAMS: u32 = 4;
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The readiness of a process, which is ready when no component is waiting.
@@ -102,7 +100,6 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     HttpServer::new(listener, router(readiness, metrics))
         .max_connections(MAX_CONNECTIONS)
-        .max_streams(MAX_STREAMS)
         .small_buffers()
         .turns_by_address()
         .run(stop)

@@ -1,10 +1,11 @@
-//! The HTTP server for REST, diagnostics, bootstrap and gRPC. It supports HTTP/1.1 and HTTP/2,
-//! optional TLS, resource limits and graceful shutdown, and adds a [`Peer`] to each request. A
+//! The HTTP server for REST, diagnostics, bootstrap and gRPC. It supports HTTP/1.1, optional
+//! HTTP/2 and TLS, resource limits and graceful shutdown, and adds a [`Peer`] to each request. A
 //! connection can be evicted until a handler calls [`authenticated`].
 
 mod body;
 mod connection;
 mod executor;
+mod input;
 mod queue;
 mod tls;
 
@@ -13,7 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::{Bytes, HttpBody};
 use axum::http::Extensions;
+use http_body_util::BodyExt as _;
 use rustls::ServerConfig;
 use rustls_pki_types::CertificateDer;
 use tokio::net::TcpListener;
@@ -94,6 +97,25 @@ pub fn authenticated(request: &Extensions, client: &Arc<str>) {
     }
 }
 
+/// Reads a whole body, whose size the caller must have limited. Unlike `collect`, this keeps none of the chunks,
+/// each of which can hold on to a read buffer.
+///
+/// # Errors
+/// Fails with the error of the body.
+pub async fn read_body<B>(body: B) -> Result<Bytes, B::Error>
+where
+    B: HttpBody<Data = Bytes>,
+{
+    let mut body = std::pin::pin!(body);
+    let mut whole = Vec::new();
+    while let Some(frame) = body.frame().await {
+        if let Some(data) = frame?.data_ref() {
+            whole.extend_from_slice(data);
+        }
+    }
+    Ok(whole.into())
+}
+
 /// Returns how many of [`max_primary_connections`] authenticated clients can hold.
 pub fn max_authenticated_connections() -> usize {
     protected_slots(max_primary_connections())
@@ -109,6 +131,7 @@ struct Limits {
     ping_interval: Duration,
     ping_timeout: Duration,
     unacknowledged: Option<Duration>,
+    http2: bool,
     streams: u32,
     small_buffers: bool,
     adaptive_window: bool,
@@ -126,6 +149,7 @@ impl Default for Limits {
             ping_interval: PING_INTERVAL,
             ping_timeout: PING_TIMEOUT,
             unacknowledged: None,
+            http2: false,
             streams: MAX_STREAMS,
             small_buffers: false,
             adaptive_window: false,
@@ -179,6 +203,14 @@ impl HttpServer {
         check: RevocationCheck,
     ) -> Self {
         self.tls = Some(Tls { acceptor: config.into(), revocation: Some(check) });
+        self
+    }
+
+    /// Also accepts HTTP/2, which gRPC requires. It gives clients many more ways to hold memory, so a listener that
+    /// tenants can reach also needs [`small_buffers`](Self::small_buffers) or [`adaptive_window`](Self::adaptive_window).
+    #[must_use]
+    pub fn http2(mut self) -> Self {
+        self.limits.http2 = true;
         self
     }
 
@@ -278,6 +310,7 @@ impl HttpServer {
     /// Never fails after startup. Connection errors affect only that connection.
     pub async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
         let Self { listener, router, tls, queues, max_connections, limits } = self;
+        let tls = if limits.http2 { tls } else { tls.map(Tls::without_http2) };
         let mut connections = Connections::new(listener, max_connections);
         let serve = |stream, addr, slot| {
             let (router, tls, stop) = (router.clone(), tls.clone(), stop.clone());

@@ -4,14 +4,16 @@
 //! then replaced by parsing its value as JSON, with a new recursion limit. Any input could overflow the stack, and
 //! a stored document might not parse again.
 
-use axum::body::Bytes;
-use axum::extract::rejection::BytesRejection;
+use axum::RequestExt as _;
 use axum::extract::{FromRequest, Request};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use http_body_util::LengthLimitError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use crate::http::read_body;
 
 const MEDIA_TYPE: &str = "application/json";
 
@@ -27,8 +29,10 @@ pub struct Json<T>(pub T);
 pub enum JsonRejection {
     #[error("expected the header Content-Type: {MEDIA_TYPE}")]
     ContentType,
-    #[error("{}", .0.body_text())]
-    Body(#[from] BytesRejection),
+    #[error("the body is too large")]
+    TooLarge,
+    #[error("failed to read the body: {0}")]
+    Body(axum::BoxError),
     #[error("the body has more than {MAX_JSON_VALUES} values")]
     TooManyValues,
     #[error("invalid JSON body: {0}")]
@@ -40,13 +44,20 @@ pub enum JsonRejection {
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
     type Rejection = JsonRejection;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, JsonRejection> {
+    async fn from_request(request: Request, _: &S) -> Result<Self, JsonRejection> {
         // A browser sends this type to another origin only after a preflight request.
         if !is_json(request.headers()) {
             return Err(JsonRejection::ContentType);
         }
 
-        let body = Bytes::from_request(request, state).await?;
+        let body = read_body(request.into_limited_body()).await.map_err(|error| {
+            let error = error.into_inner();
+            if error.is::<LengthLimitError>() {
+                JsonRejection::TooLarge
+            } else {
+                JsonRejection::Body(error)
+            }
+        })?;
         if count_json_values(&body) > MAX_JSON_VALUES {
             return Err(JsonRejection::TooManyValues);
         }
@@ -97,9 +108,8 @@ impl IntoResponse for JsonRejection {
     fn into_response(self) -> Response {
         let status = match &self {
             Self::ContentType => StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            Self::Body(rejection) => rejection.status(),
-            Self::TooManyValues => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::Invalid(_) | Self::TrailingData(_) => StatusCode::BAD_REQUEST,
+            Self::TooLarge | Self::TooManyValues => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::Body(_) | Self::Invalid(_) | Self::TrailingData(_) => StatusCode::BAD_REQUEST,
         };
         (status, self.to_string()).into_response()
     }
@@ -132,6 +142,19 @@ mod tests {
     #[test]
     fn counts_values_outside_strings() {
         assert_eq!(count_json_values(br#"{"a": [1, 2], "b": "\",[{\\", "c": 3}"#), 5);
+    }
+
+    #[tokio::test]
+    async fn keeps_no_chunk_of_a_body() {
+        let buffer = axum::body::Bytes::from(vec![b' '; 1000]);
+        let chunks = (0..10).map(move |index| {
+            assert!(buffer.is_unique(), "an earlier chunk still holds the buffer");
+            Ok::<_, std::convert::Infallible>(buffer.slice(index..=index))
+        });
+        let body = axum::body::Body::from_stream(futures::stream::iter(chunks));
+        let request = Request::builder().header(CONTENT_TYPE, MEDIA_TYPE).body(body).unwrap();
+        let rejection = Json::<Value>::from_request(request, &()).await.unwrap_err();
+        assert!(matches!(rejection, JsonRejection::Invalid(_)), "{rejection}");
     }
 
     #[tokio::test]

@@ -15,11 +15,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::budget::{Budget, Permit};
 
-/// Limits the memory that clients without a credential can hold. A connection takes up to about 100 KB.
+/// Limits the memory that clients without a credential can hold. A connection can take a few hundred kilobytes.
 const MAX_EVICTABLE: usize = 2048;
 
-/// Only this many of an address's newest connections are evicted, oldest first. The older ones can thus finish
-/// their handshakes, even while many proxies behind one NAT keep reconnecting.
+/// Only this many of the newest candidates are evicted, oldest first. The older ones can thus finish
+/// their handshakes, even while many proxies keep reconnecting.
 const EVICTION_WINDOW: usize = MAX_EVICTABLE / 2;
 
 /// Returns the number of slots that can be protected. The rest let new clients authenticate.
@@ -47,10 +47,18 @@ impl Table {
     /// Frees a slot, preferring the new connection's own address in a tie. Returns `None` if all
     /// connections are protected.
     fn evict(&mut self, new: IpAddr) -> Option<()> {
-        let queues = self.evictable.iter();
-        let (address, queue) = queues.max_by_key(|(ip, queue)| (queue.len(), **ip == new))?;
-        let address = *address;
-        let position = *queue.keys().rev().take(EVICTION_WINDOW).min()?;
+        let rank = |address: &IpAddr, queue: &BTreeMap<_, _>| (queue.len(), *address == new);
+        let highest = self.evictable.iter().map(|(address, queue)| rank(address, queue)).max()?;
+
+        let mut candidates = Vec::new();
+        for (address, queue) in &self.evictable {
+            if rank(address, queue) == highest {
+                candidates.extend(queue.keys().map(|position| (*position, *address)));
+            }
+        }
+        let sheltered = candidates.len().saturating_sub(EVICTION_WINDOW);
+        let (_, &mut (position, address), _) = candidates.select_nth_unstable(sheltered);
+
         self.dequeue(address, position)?.cancel();
         self.used -= 1;
         Some(())
@@ -283,6 +291,17 @@ mod tests {
         assert_eq!(flood.iter().filter(|slot| !is_evicted(slot)).count(), MAX_EVICTABLE - 1);
         for survivors in [&flood[..1000], &flood[9000..]] {
             assert!(survivors.iter().all(|slot| !is_evicted(slot)));
+        }
+    }
+
+    #[test]
+    fn flood_from_many_addresses_leaves_a_new_client_time_to_authenticate() {
+        let slots = Slots::new(100);
+        let connect = |number: u32| slots.acquire(IpAddr::V4(number.into())).unwrap();
+        let mut open = Vec::from_iter((0..1000).map(connect));
+        for number in 1000..1100 {
+            open.push(connect(number));
+            assert!(!is_evicted(&open[1000]), "after {number}");
         }
     }
 

@@ -48,7 +48,7 @@ pub use proxy::{HostPolicy, Identity, Impact, Problem, Proxy, ProxyKind};
 pub use reduction::Reduction;
 pub use rejected::RejectedServices;
 pub use rules::rules;
-pub use session::{MAX_NAMES, MAX_RESPONSE_BYTES, Nack, RequestError, Session};
+pub use session::{Certainty, MAX_NAMES, MAX_RESPONSE_BYTES, Nack, RequestError, Session};
 pub use status::statuses;
 pub use world::{
     Affected, AvailableServices, HostClaim, Hosts, ServiceKey, ServiceUpdate, UndrainedService,

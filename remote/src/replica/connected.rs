@@ -35,6 +35,8 @@ pub(crate) struct ConnectedProxy {
     pub(crate) starting: bool,
     /// Whether the proxy is leaving. It is removed from the mesh, but its stream stays open.
     pub(crate) leaving: bool,
+    /// Whether it is leaving because of a change to its pod, which may be undone. Its stream then closes.
+    withdrawn: bool,
 }
 
 impl ConnectedProxy {
@@ -53,6 +55,7 @@ impl ConnectedProxy {
             connected,
             starting: false,
             leaving: false,
+            withdrawn: false,
         }
     }
 
@@ -314,6 +317,21 @@ impl ConnectedProxies {
         is_connected
     }
 
+    /// Marks a proxy as leaving, but only for one of its streams.
+    pub(super) fn withdraw(&self, key: &Key, stream: u64) {
+        self.proxies.send_if_modified(|proxies| {
+            if proxies.get(key).is_none_or(|proxy| proxy.stream != stream) {
+                return false;
+            }
+
+            proxies.free_addresses(key);
+            let Some(proxy) = proxies.get_mut(key) else { return false };
+            proxy.leaving = true;
+            proxy.withdrawn = true;
+            true
+        });
+    }
+
     fn check_capacity(&self, proxies: &ProxyTable, key: &Key) -> Result<(), RegisterError> {
         let is_new = proxies.get(key).is_none();
         if is_new && proxies.by_key.len() >= self.max {
@@ -407,6 +425,13 @@ impl ConnectionGuard {
     pub(crate) fn is_current(&self) -> bool {
         let proxies = self.proxies.proxies.borrow();
         proxies.get(&self.key).is_some_and(|existing| existing.stream == self.stream)
+    }
+
+    pub(super) fn is_withdrawn(&self) -> bool {
+        let proxies = self.proxies.proxies.borrow();
+        proxies
+            .get(&self.key)
+            .is_some_and(|existing| existing.stream == self.stream && existing.withdrawn)
     }
 
     /// Returns whether the agent of this stream has asked to leave the mesh.

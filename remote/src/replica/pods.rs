@@ -77,8 +77,8 @@ async fn started(zone: &Zone) -> &Watcher {
 /// Fails if the caller is a pod that no longer defines a proxy, and so has no identity to renew.
 pub(super) fn check_current(zone: &Zone, caller: &Principal) -> Result<(), Status> {
     match VerifiedProxy::for_pod(zone, caller, true) {
-        Some(Err(VerifyError::Pod(PodError::Unknown(_)))) => {
-            Err(Status::unauthenticated("the pod was deleted"))
+        Some(Err(VerifyError::Pod(error @ PodError::Unknown(_)))) => {
+            Err(Status::unauthenticated(error.to_string()))
         }
         Some(Err(VerifyError::Invalid(violations))) => {
             Err(Status::invalid_argument(Rejection::Invalid(violations).to_string()))
@@ -224,8 +224,9 @@ fn refresh(zone: &Zone, proxy: &ConnectedProxy, may_wait: bool) -> PodState {
     PodState::Settled
 }
 
+/// Removes a proxy from the mesh, until its agent is admitted again.
 fn remove(zone: &Zone, proxy: &ConnectedProxy) {
-    zone.connected.leave(proxy.verified.principal(), &proxy.instance);
+    zone.connected.withdraw(proxy.verified.key(), proxy.stream);
     zone.fanout.replan(proxy.verified.key());
 }
 

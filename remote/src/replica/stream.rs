@@ -283,6 +283,9 @@ impl ProxyStream {
                         run_blocking(|| pods::check_current(&self.zone, self.verified.principal()))?;
                     }
                     self.renew()?;
+                    if self.proxy.rejected.retry(&self.session) {
+                        self.mailbox.plan();
+                    }
                     if !self.session.is_current() {
                         self.unconfirmed_ticks += 1;
                         self.record_acks();

@@ -81,7 +81,9 @@ impl FakeReplica {
         let listener = tokio::net::TcpListener::bind((ip, 0)).await.expect("bind");
         let address = listener.local_addr().expect("address").to_string();
         let mut server = JoinSet::new();
-        server.spawn(HttpServer::new(listener, router).tls(tls).run(CancellationToken::new()));
+        server.spawn(
+            HttpServer::new(listener, router).http2().tls(tls).run(CancellationToken::new()),
+        );
         let serial = CertInfo::from_pem(&issued.certificate_pem).expect("PEM").serial_hex();
         Self { address, serial, ca: path, script, _dir: dir, _server: server }
     }

@@ -123,7 +123,7 @@ impl Run {
         let control_plane = TcpListener::bind((loopback(), 0)).await.expect("bind");
         let cp = control_plane.local_addr().expect("address").to_string();
         let mut server = JoinSet::new();
-        server.spawn(HttpServer::new(control_plane, router).run(CancellationToken::new()));
+        server.spawn(HttpServer::new(control_plane, router).http2().run(CancellationToken::new()));
 
         let dir = tempfile::tempdir().expect("tempdir");
         let file = dir.path().join("web.json");

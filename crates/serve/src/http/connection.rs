@@ -6,11 +6,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use axum::Router;
 use axum::body::Body;
 use axum::http::{StatusCode, header};
-use axum::response::IntoResponse as _;
+use axum::response::{IntoResponse as _, Response};
+use futures::future::OptionFuture;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -24,6 +25,7 @@ use tower::ServiceExt as _;
 
 use super::body::{StallDetector, TrackedBody};
 use super::executor::{Executor, InlineStreams};
+use super::input::{Input, LimitedReader};
 use super::queue::{AddressQueues, FairReader};
 use super::{HEADER_TIMEOUT, Limits, Peer, address_key};
 use crate::coarse::CoarseTimer;
@@ -38,6 +40,8 @@ const KEEP_ALIVE_PROBES: u32 = 3;
 /// HTTP/1.1 and 1 MiB for HTTP/2.
 const SMALL_READ_BUFFER: usize = 32 << 10;
 const SMALL_WINDOW: u32 = 128 << 10;
+/// The size to which hyper grows an adaptive window.
+const MAX_ADAPTIVE_WINDOW: usize = 16 << 20;
 
 pub(super) struct Connection {
     pub(super) router: Router,
@@ -112,14 +116,20 @@ impl Connection {
             .await
             .context("timed out waiting for a request")?
             .context("closed before a request")?;
+        let is_http2 = start == *b"PRI";
+        ensure!(!is_http2 || self.limits.http2, "this port does not support HTTP/2");
+
+        let input = max_backlog(&self.limits).filter(|_| is_http2).map(Input::new);
         let (reader, writer) = tokio::io::split(stream);
-        let stream = tokio::io::join(Cursor::new(start).chain(reader), writer);
+        let reader = LimitedReader::new(Cursor::new(start).chain(reader), input.clone());
+        let stream = tokio::io::join(reader, writer);
 
         let Self { router, queues, slot, stop, limits, .. } = self;
         let detector = Arc::<StallDetector>::default();
         let shared = (slot.clone(), detector.clone());
         let client =
             (limits.transport_authenticates && !peer.lacks_certificate()).then(|| peer.client());
+        let shared_input = input.clone();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             let (router, peer) = (router.clone(), peer.clone());
             let (in_request, detector) = (shared.0.request(), shared.1.clone());
@@ -128,24 +138,31 @@ impl Connection {
             }
             let queues = queues.clone();
             let slot = shared.0.clone();
+            let input = shared_input.clone();
             async move {
                 if let Some(queues) = queues {
                     queues.wait_for_turn(&peer.network(), &slot).await;
                 }
 
                 let mut request = request.map(Body::new);
+                if let Some(input) = &input {
+                    request = request.map(|body| input.track_request(body));
+                }
                 request.extensions_mut().insert(peer);
                 request.extensions_mut().insert(in_request.clone());
-                let response = if request.headers().get_all(header::HOST).iter().nth(1).is_some() {
-                    (StatusCode::BAD_REQUEST, "multiple Host headers\n").into_response()
-                } else {
-                    router.oneshot(request).await?
-                };
+                let mut response =
+                    if request.headers().get_all(header::HOST).iter().nth(1).is_some() {
+                        (StatusCode::BAD_REQUEST, "multiple Host headers\n").into_response()
+                    } else {
+                        router.oneshot(request).await?
+                    };
                 // A rejected client must not keep its slot by leaving the response unread.
                 if response.status().is_client_error()
                     || response.headers().contains_key("grpc-status")
                 {
                     in_request.unprotect();
+                } else if let Some(input) = input.filter(|_| is_grpc(&response)) {
+                    response = response.map(|body| input.track_stream(body));
                 }
                 Ok::<_, Infallible>(
                     response.map(|body| TrackedBody::new(body, detector, in_request)),
@@ -162,11 +179,28 @@ impl Connection {
             }
             () = detector.stalled(limits.unread) => bail!("client stopped reading the response"),
             () = slot.idle_for(limits.idle) => {}
+            Some(()) = OptionFuture::from(input.as_deref().map(Input::exhausted)) => {}
             () = stop.cancelled() => {}
         }
         connection.as_mut().graceful_shutdown();
         let result = timeout(limits.drain, streams.drive(connection)).await;
         result.context("graceful shutdown timed out")?.map_err(|error| anyhow::anyhow!(error))
+    }
+}
+
+fn is_grpc(response: &Response) -> bool {
+    let content_type = response.headers().get(header::CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// Returns how far an HTTP/2 connection is read ahead of its handlers, unless its clients are trusted.
+fn max_backlog(limits: &Limits) -> Option<usize> {
+    if limits.small_buffers {
+        Some(SMALL_WINDOW as usize * 3 / 2)
+    } else if limits.adaptive_window {
+        Some(MAX_ADAPTIVE_WINDOW * 9 / 8)
+    } else {
+        None
     }
 }
 

@@ -48,7 +48,7 @@ async fn start(build: impl FnOnce(HttpServer) -> HttpServer) -> TestServer {
     let addr = listener.local_addr().expect("address");
     let stop = CancellationToken::new();
     let mut server = JoinSet::new();
-    server.spawn(build(HttpServer::new(listener, router)).run(stop.clone()));
+    server.spawn(build(HttpServer::new(listener, router).http2()).run(stop.clone()));
     TestServer { addr, endless, stop, server }
 }
 
@@ -129,6 +129,15 @@ async fn detects_http2_without_tls() {
     let mut head = [0; 9];
     timeout(LONG_TIMEOUT, stream.read_exact(&mut head)).await.expect("in time").expect("a frame");
     assert_eq!(head[3], 4, "{head:?}");
+}
+
+#[tokio::test]
+async fn http2_must_be_enabled() {
+    let running = start(|server| HttpServer { limits: Limits::default(), ..server }).await;
+    let mut stream = TcpStream::connect(running.addr).await.expect("connect");
+    stream.write_all(PREFACE).await.expect("preface and settings");
+    let read = timeout(SHORT_TIMEOUT, stream.read(&mut [0; 9])).await.expect("closed");
+    assert_eq!(read.unwrap_or_default(), 0);
 }
 
 #[tokio::test]

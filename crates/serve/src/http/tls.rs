@@ -19,6 +19,13 @@ pub(super) struct Tls {
 }
 
 impl Tls {
+    /// Removes HTTP/2 from the protocols that ALPN offers.
+    pub(super) fn without_http2(self) -> Self {
+        let mut config = rustls::ServerConfig::clone(self.acceptor.config());
+        config.alpn_protocols.retain(|protocol| protocol != b"h2");
+        Self { acceptor: Arc::new(config).into(), ..self }
+    }
+
     /// Completes once `certificate` is revoked. It registers no waker: poll it before the
     /// connection, in the same task.
     pub(super) fn revoked(

@@ -643,9 +643,8 @@ impl Egress<'_> {
         }
 
         let name = &external.cluster.name;
-        let encode =
-            || vec![envoy::cluster(&external.cluster), envoy::routes(&external.chain.routes)];
-        if let Some(error) = self.proxy.rejected.error(name, encode) {
+        let encode = || [envoy::cluster(&external.cluster), envoy::routes(&external.chain.routes)];
+        if let Some(error) = self.proxy.rejected.error(external.key.mesh(), name, encode) {
             let message = format!("gets no traffic, because the egress rejects it: {error}");
             self.plan.report(Problem::skipped(&external.key, message));
             self.plan.rejected.insert(name.clone());

@@ -37,6 +37,7 @@ use handshakes::StaleHandshakes;
 use in_flight::{AckStatus, InFlight};
 use subscription::Subscription;
 
+pub use rejection::Certainty;
 pub use subscription::MAX_NAMES;
 use subscription::MAX_NAMES_BYTES;
 
@@ -68,6 +69,7 @@ pub struct Nack {
     pub version: String,
     /// The error message from the client.
     pub error: String,
+    pub certainty: Certainty,
 }
 
 /// The protocol state of one client stream.
@@ -246,11 +248,12 @@ impl Session {
     /// Returns the rejected resources that have not changed since, ordered by type and name.
     pub fn nacks(&self) -> Vec<Nack> {
         let rejected = |kind: ResourceType| {
-            self.subscription(kind).rejected().map(move |(name, version, error)| Nack {
+            self.subscription(kind).rejected().map(move |(name, version, rejection)| Nack {
                 kind,
                 name: name.clone(),
                 version: version.to_owned(),
-                error: error.to_owned(),
+                error: rejection.reason.clone(),
+                certainty: rejection.certainty,
             })
         };
         ResourceType::ALL.into_iter().flat_map(rejected).collect()
@@ -273,6 +276,14 @@ impl Session {
         clusters.has_version(name, cluster.version())
             && clusters.is_in_sync(name)
             && !clusters.is_in_flight(name)
+    }
+
+    pub(crate) fn desired_cluster(&self, name: &str) -> Option<&Arc<Encoded>> {
+        self.subscription(ResourceType::Cluster).table().get(name)
+    }
+
+    pub(crate) fn desired_clusters(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<Encoded>)> {
+        self.subscription(ResourceType::Cluster).table().desired()
     }
 
     /// Returns whether the client has or should have any version of a cluster.

@@ -1,9 +1,10 @@
-//! Finds the invalid resources of a rejected response.
+//! Finds the invalid resources of a rejected response, by sending parts of it again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::config::NamedResource;
+use crate::names;
 
 /// Envoy truncates its errors to about this length.
 const MAX_ERROR_CHARS: usize = 4096;
@@ -11,68 +12,164 @@ const MAX_ERROR_CHARS: usize = 4096;
 /// Maximum length of the error that is kept for one resource.
 const MAX_REASON_CHARS: usize = 1024;
 
-/// What a rejection shows about the resources of a response.
-#[derive(Debug, Default)]
+/// The search leaves out the rest of a mesh's external services once it has found this many invalid ones. Envoy loads an invalid
+/// cluster each time that it is sent, while the other meshes of an egress wait.
+const MAX_INVALID_PER_MESH: usize = 32;
+
+/// How sure it is that the client rejects a resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Certainty {
+    Confirmed,
+    /// It was part of a rejected response, with too many invalid resources of its mesh to find them all.
+    Suspected,
+}
+
+#[derive(Debug)]
 pub(super) struct Rejection {
-    pub(super) invalid: Vec<InvalidResource>,
-    /// The other resources, in groups to send again.
-    pub(super) retries: Vec<Vec<NamedResource>>,
+    pub(super) reason: String,
+    pub(super) certainty: Certainty,
 }
 
 #[derive(Debug)]
 pub(super) struct InvalidResource {
     pub(super) resource: NamedResource,
-    pub(super) reason: String,
+    pub(super) rejection: Rejection,
 }
 
-impl Rejection {
-    /// Evaluates the client's `error` for a response with these `resources`.
-    pub(super) fn new(mut resources: Vec<NamedResource>, error: &str) -> Self {
-        if resources.len() == 1 {
-            let invalid = InvalidResource::new(resources.remove(0), error);
-            return Self { invalid: vec![invalid], retries: Vec::new() };
-        }
+/// The search for one type of resource.
+#[derive(Debug, Default)]
+pub(super) struct Bisection {
+    /// The groups to send again. None is empty.
+    queue: VecDeque<Vec<NamedResource>>,
+    invalid_by_mesh: BTreeMap<Arc<str>, usize>,
+}
 
-        let meshes = resources.iter().map(|(_, resource)| resource.refs().mesh.clone());
-        let meshes = Vec::from_iter(BTreeSet::from_iter(meshes));
-        match meshes.as_slice() {
-            [] | [None] => Self { invalid: Vec::new(), retries: halves(resources) },
-            // An error can quote what an owner wrote, so the names in it count only if there is one owner.
-            [Some(_)] => Self::from_named(resources, error),
-            _ => Self { invalid: Vec::new(), retries: split_meshes(resources, &meshes) },
+impl Bisection {
+    pub(super) fn is_active(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    /// Returns the next group to send. `None` ends the search.
+    pub(super) fn next_group(&mut self) -> Option<Vec<NamedResource>> {
+        let group = self.queue.pop_front();
+        if group.is_none() {
+            self.invalid_by_mesh.clear();
+        }
+        group
+    }
+
+    /// Takes in the client's `error` for a response with these `resources`. Returns those that are not to be sent again.
+    pub(super) fn reject(
+        &mut self,
+        mut resources: Vec<NamedResource>,
+        error: &str,
+    ) -> Vec<InvalidResource> {
+        let error: String = error.chars().take(MAX_ERROR_CHARS).collect();
+        let meshes = meshes(&resources);
+        let mut invalid = match meshes.as_slice() {
+            _ if resources.len() == 1 => vec![confirmed(resources.remove(0), &error)],
+            [] | [None] => {
+                self.retry(halves(resources));
+                Vec::new()
+            }
+            [Some(_)] => {
+                let Blame { named, others } = Blame::new(resources, &error);
+                self.retry(halves(others));
+                named
+            }
+            // An error can quote what an owner wrote, so the names in it prove nothing about another.
+            _ => {
+                self.retry(separate_meshes(resources, &error));
+                Vec::new()
+            }
+        };
+
+        for InvalidResource { resource, .. } in &invalid {
+            if let Some(mesh) = mesh_of(resource) {
+                *self.invalid_by_mesh.entry(mesh).or_default() += 1;
+            }
+        }
+        invalid.extend(self.take_suspects());
+        invalid
+    }
+
+    /// Sends these groups next, in order.
+    fn retry(&mut self, groups: Vec<Vec<NamedResource>>) {
+        for group in groups.into_iter().rev() {
+            if !group.is_empty() {
+                self.queue.push_front(group);
+            }
         }
     }
 
-    /// Uses the names in the error, which saves a response for each. Envoy lists invalid clusters as
-    /// `NAME: REASON, NAME: REASON`.
-    fn from_named(resources: Vec<NamedResource>, error: &str) -> Self {
-        let error: String = error.chars().take(MAX_ERROR_CHARS).collect();
+    /// Removes the external services of the meshes that have too many invalid ones.
+    fn take_suspects(&mut self) -> Vec<InvalidResource> {
+        if self.invalid_by_mesh.values().all(|count| *count < MAX_INVALID_PER_MESH) {
+            return Vec::new();
+        }
 
-        let mut named = Vec::new();
+        let is_suspect = |resource: &mut NamedResource| {
+            let count = mesh_of(resource).and_then(|mesh| self.invalid_by_mesh.get(&mesh));
+            names::is_at_egress(&resource.0)
+                && count.is_some_and(|count| *count >= MAX_INVALID_PER_MESH)
+        };
+        let mut suspects = Vec::new();
+        for group in &mut self.queue {
+            for resource in group.extract_if(.., is_suspect) {
+                let reason = format!(
+                    "it was sent along with {MAX_INVALID_PER_MESH} or more invalid services of its mesh, and is tried \
+                     again once one of those is corrected"
+                );
+                let rejection = Rejection { reason, certainty: Certainty::Suspected };
+                suspects.push(InvalidResource { resource, rejection });
+            }
+        }
+        self.queue.retain(|group| !group.is_empty());
+        suspects
+    }
+}
+
+/// The resources of a response, by whether its error names them.
+struct Blame {
+    named: Vec<InvalidResource>,
+    others: Vec<NamedResource>,
+}
+
+impl Blame {
+    /// Envoy lists invalid clusters as `NAME: REASON, NAME: REASON`.
+    fn new(resources: Vec<NamedResource>, error: &str) -> Self {
+        let mut by_offset = Vec::new();
         let mut others = Vec::new();
         for resource in resources {
             match error.find(&format!(" {}: ", resource.0)) {
-                Some(offset) => named.push((offset, resource)),
+                Some(offset) => by_offset.push((offset, resource)),
                 None => others.push(resource),
             }
         }
-        named.sort_by_key(|(offset, _)| *offset);
+        by_offset.sort_by_key(|(offset, _)| *offset);
 
-        let mut invalid = Vec::new();
+        let mut named = Vec::new();
         let mut end = error.len();
-        for (offset, resource) in named.into_iter().rev() {
-            let reason = error[offset..end].trim_matches([' ', ',']);
-            invalid.push(InvalidResource::new(resource, reason));
+        for (offset, resource) in by_offset.into_iter().rev() {
+            named.push(confirmed(resource, error[offset..end].trim_matches([' ', ','])));
             end = offset;
         }
-        Self { invalid, retries: halves(others) }
+        Self { named, others }
     }
 }
 
-impl InvalidResource {
-    fn new(resource: NamedResource, reason: &str) -> Self {
-        Self { resource, reason: reason.chars().take(MAX_REASON_CHARS).collect() }
-    }
+fn confirmed(resource: NamedResource, reason: &str) -> InvalidResource {
+    let reason = reason.chars().take(MAX_REASON_CHARS).collect();
+    InvalidResource { resource, rejection: Rejection { reason, certainty: Certainty::Confirmed } }
+}
+
+fn mesh_of((_, resource): &NamedResource) -> Option<Arc<str>> {
+    resource.refs().mesh.clone()
+}
+
+/// Returns the distinct meshes of the resources, in order.
+fn meshes(resources: &[NamedResource]) -> Vec<Option<Arc<str>>> {
+    Vec::from_iter(BTreeSet::from_iter(resources.iter().map(mesh_of)))
 }
 
 fn halves(mut resources: Vec<NamedResource>) -> Vec<Vec<NamedResource>> {
@@ -80,13 +177,26 @@ fn halves(mut resources: Vec<NamedResource>) -> Vec<Vec<NamedResource>> {
     vec![resources, second]
 }
 
-/// Splits the resources between the two halves of their sorted `meshes`.
-fn split_meshes(
-    resources: Vec<NamedResource>,
-    meshes: &[Option<Arc<str>>],
-) -> Vec<Vec<NamedResource>> {
-    let middle = &meshes[meshes.len() / 2];
-    let (first, second) =
-        resources.into_iter().partition(|(_, resource)| resource.refs().mesh < *middle);
-    vec![first, second]
+/// Splits the resources of several meshes into groups, so that each has fewer meshes.
+fn separate_meshes(resources: Vec<NamedResource>, error: &str) -> Vec<Vec<NamedResource>> {
+    let Blame { named, mut others } = Blame::new(resources, error);
+    if named.is_empty() {
+        let meshes = meshes(&others);
+        let middle = &meshes[meshes.len() / 2];
+        let (first, second) = others.into_iter().partition(|resource| mesh_of(resource) < *middle);
+        return vec![first, second];
+    }
+
+    let mut named_by_mesh = BTreeMap::<_, Vec<_>>::new();
+    for InvalidResource { resource, .. } in named {
+        named_by_mesh.entry(mesh_of(&resource)).or_default().push(resource);
+    }
+
+    let mut groups = Vec::new();
+    for (mesh, named) in named_by_mesh {
+        groups.push(named);
+        groups.extend(halves(others.extract_if(.., |other| mesh_of(other) == mesh).collect()));
+    }
+    groups.insert(0, others);
+    groups
 }

@@ -1,13 +1,13 @@
 //! Per-type state of a stream: desired, subscribed, acknowledged, in-flight and rejected resources.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 
 use super::client_state::ClientState;
 use super::in_flight::{AckStatus, InFlight};
-use super::rejection::{InvalidResource, Rejection};
+use super::rejection::{Bisection, Certainty, InvalidResource, Rejection};
 use super::table::Table;
 use crate::config::{Encoded, NamedResource, ResourceType, Resources};
 
@@ -39,9 +39,8 @@ pub(super) struct Subscription {
     /// Names that were reported to the client as nonexistent.
     reported_missing: BTreeSet<Arc<str>>,
     /// NACK messages by name and version. A resource may alternate between rejected versions.
-    rejected: BTreeMap<Arc<str>, BTreeMap<String, String>>,
-    /// Parts of rejected responses, resent in turn to isolate the invalid resources.
-    bisect_queue: VecDeque<Vec<NamedResource>>,
+    rejected: BTreeMap<Arc<str>, BTreeMap<String, Rejection>>,
+    bisection: Bisection,
     /// Whether the initial response was sent.
     responded: bool,
 }
@@ -103,14 +102,9 @@ impl Subscription {
         self.dirty.extend(in_flight.removed.iter().cloned());
         self.dirty.extend(in_flight.upserts.iter().map(|(name, _)| name.clone()));
 
-        let rejection = Rejection::new(in_flight.upserts, error);
-        for InvalidResource { resource: (name, encoded), reason } in rejection.invalid {
-            self.rejected.entry(name).or_default().insert(encoded.version().to_owned(), reason);
-        }
-        for group in rejection.retries.into_iter().rev() {
-            if !group.is_empty() {
-                self.bisect_queue.push_front(group);
-            }
+        for invalid in self.bisection.reject(in_flight.upserts, error) {
+            let InvalidResource { resource: (name, encoded), rejection } = invalid;
+            self.rejected.entry(name).or_default().insert(encoded.version().to_owned(), rejection);
         }
     }
 
@@ -219,7 +213,7 @@ impl Subscription {
     }
 
     pub(super) fn is_bisecting(&self) -> bool {
-        !self.bisect_queue.is_empty()
+        self.bisection.is_active()
     }
 
     pub(super) fn is_subscribed(&self) -> bool {
@@ -341,7 +335,7 @@ impl Subscription {
 
     /// Returns the next part of a rejected response to retry, without obsolete resources.
     pub(super) fn next_bisect_batch(&mut self) -> Option<Vec<NamedResource>> {
-        while let Some(mut group) = self.bisect_queue.pop_front() {
+        while let Some(mut group) = self.bisection.next_group() {
             group.retain(|(name, encoded)| {
                 self.table.get(name) == Some(encoded) && self.wants(name)
             });
@@ -426,9 +420,16 @@ impl Subscription {
         self.rejected.values().map(BTreeMap::len).sum()
     }
 
-    /// Drops NACKs of versions that are not desired, if more than [`MAX_REJECTED`] are
-    /// recorded.
+    /// Drops the suspicion of resources that are not desired, and the NACKs of such versions if more than
+    /// [`MAX_REJECTED`] are recorded.
     fn prune_rejected(&mut self) {
+        self.rejected.retain(|name, versions| {
+            if !self.table.is_desired(name) {
+                versions.retain(|_, rejection| rejection.certainty == Certainty::Confirmed);
+            }
+            !versions.is_empty()
+        });
+
         if self.rejected_count() > MAX_REJECTED {
             self.rejected.retain(|name, versions| {
                 let Some(encoded) = self.table.get(name) else { return false };
@@ -442,11 +443,11 @@ impl Subscription {
         self.dirty.extend(std::mem::take(&mut self.rejected).into_keys());
     }
 
-    /// Returns the name, version and error message of each rejected, desired resource.
-    pub(super) fn rejected(&self) -> impl Iterator<Item = (&Arc<str>, &str, &str)> {
+    /// Returns the name, version and rejection of each rejected, desired resource.
+    pub(super) fn rejected(&self) -> impl Iterator<Item = (&Arc<str>, &str, &Rejection)> {
         self.rejected.iter().filter_map(|(name, versions)| {
-            let (version, error) = versions.get_key_value(self.table.get(name)?.version())?;
-            Some((name, &**version, &**error))
+            let (version, rejection) = versions.get_key_value(self.table.get(name)?.version())?;
+            Some((name, &**version, rejection))
         })
     }
 }

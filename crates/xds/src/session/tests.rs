@@ -389,7 +389,7 @@ fn isolates_invalid_resource() {
 }
 
 /// Sends an egress the clusters `MESH-NAME`. It rejects those with `bad` in their name, with the error that `describe`
-/// returns for them. Returns the number of responses.
+/// returns for them. Returns how often it was sent such a cluster.
 fn load_at_egress(
     session: &mut Session,
     names: &[String],
@@ -397,45 +397,61 @@ fn load_at_egress(
 ) -> usize {
     let mut config = Config::default();
     for name in names {
-        let (mesh, _) = name.split_once('-').unwrap();
+        let (mesh, _) = name.trim_start_matches("external|").split_once('-').unwrap();
         let cluster = Cluster { name: name.clone(), ..Default::default() };
         let refs = References { mesh: Some(mesh.into()), ..References::default() };
         config.clusters.insert(name.as_str().into(), Encoded::new(cluster, refs));
     }
     session.on_config(config, at_version(1));
 
-    let mut responses = 0;
+    let mut failed_loads = 0;
     let mut sent = session.request(subscribe(Cds, &[]));
     while let Some(response) = sent.pop() {
-        responses += 1;
         let names = response.resources.iter().map(|resource| resource.name.as_str());
         let invalid = Vec::from_iter(names.filter(|name| name.contains("bad")));
+        failed_loads += invalid.len();
         let reply =
             if invalid.is_empty() { ack(&response) } else { nack(&response, &describe(&invalid)) };
         sent = session.request(reply);
     }
-    responses
+    failed_loads
+}
+
+/// Returns Envoy's error for these clusters, with room for about ten.
+fn truncated_error(invalid: &[&str]) -> String {
+    let reasons = Vec::from_iter(invalid.iter().map(|name| format!("{name}: {:x<400}", "")));
+    let error = format!("Error adding/updating cluster(s) {}", reasons.join(", "));
+    error.chars().take(4096).collect()
 }
 
 #[test]
-fn finds_many_invalid_clusters_with_few_responses() {
-    let mut names = Vec::from_iter((0..700).map(|number| format!("a-{number:03}bad")));
-    names.extend(["a-350good".to_owned(), "b-good".to_owned()]);
-    let describe = |invalid: &[&str]| {
-        let reasons = Vec::from_iter(invalid.iter().map(|name| format!("{name}: {:x<100}", "")));
-        let error = format!("Error adding/updating cluster(s) {}", reasons.join(", "));
-        error.chars().take(4096).collect()
-    };
+fn few_invalid_clusters_cost_only_themselves() {
+    let mut names = Vec::from_iter((0..15).map(|number| format!("a-{number:03}bad")));
+    names.extend(["a-007good", "a-good", "b-good"].map(str::to_owned));
 
     let mut session = Session::new();
-    let responses = load_at_egress(&mut session, &names, describe);
-    assert!(responses < 70, "{responses}");
+    load_at_egress(&mut session, &names, truncated_error);
 
     let nacks = session.nacks();
-    assert_eq!(nacks.len(), 700);
-    assert!(nacks.iter().all(|nack| nack.name.ends_with("bad")));
-    assert_eq!(nacks[1].error, format!("a-001bad: {:x<100}", ""));
-    assert!(session.subscription(Cds).has("a-350good") && session.subscription(Cds).has("b-good"));
+    assert_eq!(Vec::from_iter(nacks.iter().map(|nack| &*nack.name)), names[..15]);
+    assert_eq!(nacks[1].error, format!("a-001bad: {:x<400}", ""));
+    assert!(names[15..].iter().all(|name| session.subscription(Cds).has(name)));
+}
+
+#[test]
+fn many_invalid_clusters_are_not_all_loaded_again() {
+    let mut names = Vec::from_iter((0..1000).map(|number| format!("external|a-{number:03}bad|")));
+    names.extend(('b'..='z').map(|mesh| format!("external|{mesh}-good|")));
+    names.push("a-other-zone".to_owned());
+
+    let mut session = Session::new();
+    let failed_loads = load_at_egress(&mut session, &names, truncated_error);
+    assert!(failed_loads < 2000, "{failed_loads}");
+
+    let nacks = session.nacks();
+    assert_eq!(Vec::from_iter(nacks.iter().map(|nack| &*nack.name)), names[..1000]);
+    assert_eq!(nacks[999].certainty, Certainty::Suspected);
+    assert!(names[1000..].iter().all(|name| session.subscription(Cds).has(name)));
 }
 
 #[test]

@@ -12,6 +12,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use x509_parser::public_key::PublicKey;
 
 use super::MeshWorld;
 use super::affected::MATCHING_STEPS;
@@ -299,6 +300,10 @@ impl MeshWorld {
             let certificates = certificates(chain).ok_or_else(|| {
                 LoadError::unusable("clientCert is not a certificate in PEM", &[chain_source])
             })?;
+            if !may_sign(&certificates[0]) {
+                let reason = "the key usage of clientCert does not include digitalSignature";
+                return Err(LoadError::unusable(reason, &[chain_source]));
+            }
             *chain = encode_certificates(&certificates);
 
             let key = PrivateKeyDer::from_pem_slice(&key.0).map_err(|_| {
@@ -332,6 +337,15 @@ impl LoadError {
         let keys = self.secrets.iter().map(|name| Key::new(Kind::Secret, mesh, name));
         keys.map(|key| Problem::skipped(&key, &message)).collect()
     }
+}
+
+/// Returns false for an elliptic curve certificate whose key must not sign a handshake. Envoy does not check others.
+fn may_sign(certificate: &CertificateDer<'_>) -> bool {
+    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return true };
+    if !matches!(parsed.public_key().parsed(), Ok(PublicKey::EC(_))) {
+        return true;
+    }
+    parsed.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.digital_signature()))
 }
 
 /// Returns the certificates of a bundle, unless it has sections of another type.
@@ -381,5 +395,24 @@ pub(super) fn add_egresses(
             };
             members.insert((external.key.clone(), index), instance);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::KeyUsagePurpose::{DigitalSignature, KeyAgreement};
+
+    use super::*;
+
+    #[test]
+    fn client_certificate_must_be_allowed_to_sign() {
+        let with_usages = |usages: &[rcgen::KeyUsagePurpose]| {
+            let mut parameters = rcgen::CertificateParams::default();
+            parameters.key_usages = usages.to_vec();
+            may_sign(parameters.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().der())
+        };
+        assert!(with_usages(&[]));
+        assert!(with_usages(&[DigitalSignature, KeyAgreement]));
+        assert!(!with_usages(&[KeyAgreement]));
     }
 }

@@ -85,6 +85,11 @@ impl ProxyStream {
         let in_effect = std::mem::replace(&mut self.proxy.reduction, reduction);
 
         pods::check_current(&self.zone, self.verified.principal())?;
+        if self.connection.is_withdrawn() {
+            return Err(Status::unavailable(
+                "the pod has changed, so the proxy must register again",
+            ));
+        }
         if let Err(error) = self.generate(turn.limits) {
             let tried = std::mem::replace(&mut self.proxy.reduction, in_effect);
             match error {

@@ -291,16 +291,15 @@ async fn service_cannot_exhaust_the_ingress() -> Result<()> {
 }
 
 /// Returns an external service of mesh `other` whose client certificate only Envoy finds unusable.
-fn unusable_service() -> Result<String> {
+fn unusable_service(name: &str) -> Result<String> {
     let key = rcgen::KeyPair::generate()?;
-    let mut parameters = rcgen::CertificateParams::new(["client".to_owned()])?;
-    parameters.key_usages = vec![rcgen::KeyUsagePurpose::KeyAgreement];
+    let parameters = rcgen::CertificateParams::new(["client".to_owned()])?;
     let certificate = parameters.self_signed(&key)?;
 
     let verification = json!({
         "mode": "SkipAll",
         "clientCert": {"inlineString": certificate.pem()},
-        "clientKey": {"inlineString": key.serialize_pem()},
+        "clientKey": {"inlineString": key.serialize_pem().replace('\n', "\r")},
     });
     let spec = json!({
         "match": {"port": 80, "protocol": "tcp"},
@@ -308,8 +307,39 @@ fn unusable_service() -> Result<String> {
         "tls": {"enabled": true, "verification": verification},
     });
     let service =
-        json!({"type": "MeshExternalService", "mesh": "other", "name": "unusable", "spec": spec});
+        json!({"type": "MeshExternalService", "mesh": "other", "name": name, "spec": spec});
     Ok(service.to_string())
+}
+
+#[tokio::test]
+async fn egress_skips_the_rest_of_a_mesh_until_its_invalid_services_are_corrected() -> Result<()> {
+    let with_egress = format!("{MTLS_MESH}routing: {{zoneEgress: true}}");
+    let meshes = [&*with_egress, &with_egress.replace("default", "other"), ALLOW_ALL];
+    let lab = Lab::loopback(one_zone().egress("east").manifests(&meshes)).await?;
+
+    let mut unusable = Vec::new();
+    for number in 0..100 {
+        unusable.push(unusable_service(&format!("unusable-{number}"))?);
+    }
+    let unusable = unusable.join("\n---\n");
+    let spec = json!({
+        "match": {"port": 80, "protocol": "tcp"},
+        "endpoints": [{"address": "192.0.2.1", "port": 80}],
+    });
+    let valid =
+        json!({"type": "MeshExternalService", "mesh": "other", "name": "valid", "spec": spec});
+    let partner = partner(&lab.local("api", port::APP)?.address.to_string(), "tcp");
+
+    apply(&lab, &format!("{unusable}\n---\n{valid}\n---\n{partner}"), "--yes").ok().await?;
+    wait_status(&lab, "partner", 200).await?;
+    apply(&lab, &valid.to_string(), WAIT).fails(5, "MeshExternalService valid").await?;
+
+    lab.cli("delete -f - --yes").stdin(&unusable).ok().await?;
+    eventually("the valid service is tried again", || async {
+        apply(&lab, &valid.to_string(), WAIT).ok().await
+    })
+    .await?;
+    lab.finish()
 }
 
 #[tokio::test]
@@ -324,7 +354,7 @@ async fn broken_mesh_holds_up_no_other() -> Result<()> {
     lab.apply(&partner(&lab.local("api", port::APP)?.address.to_string(), "tcp")).await?;
     wait_status(&lab, "partner", 200).await?;
 
-    apply(&lab, &unusable_service()?, WAIT).fails(5, "the egress rejects it").await?;
+    apply(&lab, &unusable_service("unusable")?, WAIT).fails(5, "the egress rejects it").await?;
 
     // A role sees the progress of its own meshes only.
     lab.write("roles.yaml", ROLES)?;

@@ -22,7 +22,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("dns", &["model"]),
     ("serve", &["files"]),
     ("tokens", &["model"]),
-    ("kubernetes", &["model", "serve", "tokens"]),
+    ("kubernetes", &["api", "model", "serve", "tokens"]),
     (
         "rest",
         &["api", "gui", "kubernetes", "meter", "model", "store", "xds", "files", "serve", "tokens"],

@@ -63,6 +63,7 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     check_quota(cluster).await?;
     check_egress(cluster).await?;
     check_label_change(cluster).await?;
+    check_pod_that_leaves_and_returns(cluster).await?;
     check_constraints(cluster).await?;
     check_withdrawn_name(cluster).await?;
     check_self_granted_name(cluster).await
@@ -79,6 +80,17 @@ async fn check_label_change(cluster: &Cluster) -> Result<()> {
         labeled["status"]["conditions"][1]["observedGeneration"]
     );
     cluster.run("kubectl -n shop wait --for=condition=Accepted meshhttproute/api").await.map(drop)
+}
+
+/// A pod that is no longer a proxy would learn of no denial, so it must stop accepting calls until it is one again.
+async fn check_pod_that_leaves_and_returns(cluster: &Cluster) -> Result<()> {
+    let label = "kubectl -n shop label pods -l app=api higuma.io/proxy";
+    cluster.run(&format!("{label}-")).await?;
+    let logs = "kubectl -n shop logs -l app=api -c kuma-sidecar";
+    cluster.wait_for(logs, "closing its inbound listeners").await?;
+
+    cluster.run(&format!("{label}=sidecar")).await?;
+    cluster.wait_for(&call("web", "api/?headers"), "kuma://role/client").await.map(drop)
 }
 
 /// A running pod cannot take a tag that a new one would be denied.
