@@ -50,6 +50,8 @@ use crate::start::{self, NOT_SYNCED, SAFE_MODE, StartLatch};
 use crate::view::{self, View, ViewPublisher};
 use crate::zone::{Zone, random};
 
+/// Concurrent requests on a connection to the proxy port. An agent needs a few, and each can hold a read buffer.
+const MAX_STREAMS: u32 = 16;
 /// Time that tasks have to stop. Streams are closed after three seconds.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -150,6 +152,7 @@ fn proxy_server(zone: &Arc<Zone>, listener: TcpListener, transport: &Transport) 
         HttpServer::new(listener, routes).tls(transport.rustls_server(ClientAuth::Optional));
     server
         .http2()
+        .max_streams(MAX_STREAMS)
         .primary()
         .small_buffers()
         .turns_by_address()

@@ -425,6 +425,10 @@ impl Relay<'_> {
 
         loop {
             let request = wire::Request::decode(self.receive(&mut envoy.requests).await?)?;
+            // Without clusters, Envoy has no listeners and would never ask for any.
+            if request.type_url == wire::CLUSTER && request.initial_versions.is_empty() {
+                return Ok(());
+            }
             if request.type_url != wire::LISTENER {
                 continue;
             }

@@ -60,6 +60,10 @@ impl Status {
         self.has_connected.fetch_or(matches!(next, Link::Connected { .. }), Relaxed);
         match &next {
             Link::Rejected(reason) => self.schedule_eviction(reason),
+            // A zone reports this as temporary, because a pod can be newer than its watch.
+            Link::Disconnected(reason) if reason.contains(POD_IS_GONE) => {
+                self.schedule_eviction(reason)
+            }
             Link::Connected { .. } => *lock(&self.evicted_at) = None,
             Link::Starting | Link::Disconnected(_) => {}
         }
@@ -216,6 +220,18 @@ impl Gauges {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn pod_is_evicted_also_if_it_had_no_stream() {
+        let status = Status::default();
+        status.set(Link::Disconnected("connection refused".to_owned()));
+        tokio::time::advance(CONFLICT_GRACE).await;
+        assert!(!status.is_evicted());
+
+        status.set(Link::Disconnected(format!("503: the zone {POD_IS_GONE} web")));
+        tokio::time::advance(CREDENTIAL_GRACE).await;
+        assert!(status.is_evicted());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_lasting_conflict_evicts_the_proxy() {

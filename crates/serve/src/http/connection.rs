@@ -10,12 +10,12 @@ use anyhow::{Context as _, bail, ensure};
 use axum::Router;
 use axum::body::Body;
 use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse as _, Response};
-use futures::future::OptionFuture;
+use axum::response::IntoResponse as _;
+use futures::future::Either;
 use hyper::Request;
 use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::TcpStream;
@@ -25,7 +25,7 @@ use tower::ServiceExt as _;
 
 use super::body::{StallDetector, TrackedBody};
 use super::executor::{Executor, InlineStreams};
-use super::input::{Input, LimitedReader};
+use super::input::{Backlog, LimitedReader};
 use super::queue::{AddressQueues, FairReader};
 use super::{HEADER_TIMEOUT, Limits, Peer, address_key};
 use crate::coarse::CoarseTimer;
@@ -109,8 +109,7 @@ impl Connection {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        // HTTP/2 starts with "PRI", unlike any HTTP/1.1 method. Detect it here, because
-        // hyper-util's own detection has no timeout.
+        // HTTP/2 starts with "PRI", unlike any HTTP/1.1 method.
         let mut start = [0; 3];
         timeout(self.limits.first_bytes, stream.read_exact(&mut start))
             .await
@@ -119,9 +118,9 @@ impl Connection {
         let is_http2 = start == *b"PRI";
         ensure!(!is_http2 || self.limits.http2, "this port does not support HTTP/2");
 
-        let input = max_backlog(&self.limits).filter(|_| is_http2).map(Input::new);
+        let backlog = max_backlog(&self.limits).filter(|_| is_http2).map(Backlog::new);
         let (reader, writer) = tokio::io::split(stream);
-        let reader = LimitedReader::new(Cursor::new(start).chain(reader), input.clone());
+        let reader = LimitedReader::new(Cursor::new(start).chain(reader), backlog.clone());
         let stream = tokio::io::join(reader, writer);
 
         let Self { router, queues, slot, stop, limits, .. } = self;
@@ -129,7 +128,6 @@ impl Connection {
         let shared = (slot.clone(), detector.clone());
         let client =
             (limits.transport_authenticates && !peer.lacks_certificate()).then(|| peer.client());
-        let shared_input = input.clone();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             let (router, peer) = (router.clone(), peer.clone());
             let (in_request, detector) = (shared.0.request(), shared.1.clone());
@@ -138,31 +136,27 @@ impl Connection {
             }
             let queues = queues.clone();
             let slot = shared.0.clone();
-            let input = shared_input.clone();
+            let mut request = request.map(|body| match &backlog {
+                Some(backlog) => backlog.track(Body::new(body)),
+                None => Body::new(body),
+            });
             async move {
                 if let Some(queues) = queues {
                     queues.wait_for_turn(&peer.network(), &slot).await;
                 }
 
-                let mut request = request.map(Body::new);
-                if let Some(input) = &input {
-                    request = request.map(|body| input.track_request(body));
-                }
                 request.extensions_mut().insert(peer);
                 request.extensions_mut().insert(in_request.clone());
-                let mut response =
-                    if request.headers().get_all(header::HOST).iter().nth(1).is_some() {
-                        (StatusCode::BAD_REQUEST, "multiple Host headers\n").into_response()
-                    } else {
-                        router.oneshot(request).await?
-                    };
+                let response = if request.headers().get_all(header::HOST).iter().nth(1).is_some() {
+                    (StatusCode::BAD_REQUEST, "multiple Host headers\n").into_response()
+                } else {
+                    router.oneshot(request).await?
+                };
                 // A rejected client must not keep its slot by leaving the response unread.
                 if response.status().is_client_error()
                     || response.headers().contains_key("grpc-status")
                 {
                     in_request.unprotect();
-                } else if let Some(input) = input.filter(|_| is_grpc(&response)) {
-                    response = response.map(|body| input.track_stream(body));
                 }
                 Ok::<_, Infallible>(
                     response.map(|body| TrackedBody::new(body, detector, in_request)),
@@ -170,8 +164,12 @@ impl Connection {
             }
         });
         let (executor, mut streams) = InlineStreams::new(limits.inline_streams);
-        let builder = protocol(&start, &limits, executor);
-        let connection = builder.serve_connection(TokioIo::new(stream), service);
+        let stream = TokioIo::new(stream);
+        let connection = if is_http2 {
+            Either::Left(http2_builder(&limits, executor).serve_connection(stream, service))
+        } else {
+            Either::Right(http1_builder(&limits).serve_connection(stream, service))
+        };
         tokio::pin!(connection);
         tokio::select! {
             result = streams.drive(connection.as_mut()) => {
@@ -179,18 +177,15 @@ impl Connection {
             }
             () = detector.stalled(limits.unread) => bail!("client stopped reading the response"),
             () = slot.idle_for(limits.idle) => {}
-            Some(()) = OptionFuture::from(input.as_deref().map(Input::exhausted)) => {}
             () = stop.cancelled() => {}
         }
-        connection.as_mut().graceful_shutdown();
+        match connection.as_mut().as_pin_mut() {
+            Either::Left(connection) => connection.graceful_shutdown(),
+            Either::Right(connection) => connection.graceful_shutdown(),
+        }
         let result = timeout(limits.drain, streams.drive(connection)).await;
         result.context("graceful shutdown timed out")?.map_err(|error| anyhow::anyhow!(error))
     }
-}
-
-fn is_grpc(response: &Response) -> bool {
-    let content_type = response.headers().get(header::CONTENT_TYPE);
-    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// Returns how far an HTTP/2 connection is read ahead of its handlers, unless its clients are trusted.
@@ -220,20 +215,28 @@ fn keep_alive(stream: &TcpStream) -> std::io::Result<()> {
     Ok(())
 }
 
-fn protocol(start: &[u8; 3], limits: &Limits, executor: Executor) -> Builder<Executor> {
-    let builder = Builder::new(executor);
-    let mut builder = if start == b"PRI" { builder.http2_only() } else { builder.http1_only() };
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+fn http1_builder(limits: &Limits) -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    if limits.small_buffers {
+        builder.max_buf_size(SMALL_READ_BUFFER);
+    }
     builder
-        .http2()
+}
+
+fn http2_builder(limits: &Limits, executor: Executor) -> http2::Builder<Executor> {
+    let mut builder = http2::Builder::new(executor);
+    builder
         .timer(CoarseTimer)
         .keep_alive_interval(limits.ping_interval)
         .keep_alive_timeout(limits.ping_timeout)
         .adaptive_window(limits.adaptive_window)
         .max_concurrent_streams(limits.streams);
     if limits.small_buffers {
-        builder.http1().max_buf_size(SMALL_READ_BUFFER);
-        builder.http2().initial_connection_window_size(SMALL_WINDOW);
+        builder.initial_connection_window_size(SMALL_WINDOW);
+    }
+    if max_backlog(limits).is_some() {
+        builder.header_table_size(0);
     }
     builder
 }

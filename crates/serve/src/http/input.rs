@@ -2,136 +2,91 @@
 //!
 //! h2 keeps queued data and indexed pseudo-headers as slices of its read buffers, which have 8 to 16 KiB. A client
 //! that sends other frames in between therefore holds a whole buffer with each few bytes, which neither flow control nor
-//! the size of the header table accounts for.
+//! the size of the header table accounts for. So reading pauses while many frames are queued, and the client must give up
+//! its header table. The server's settings ask for that, but h2 does not enforce it.
 
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
-use std::time::Duration;
 
-use axum::body::Body;
-use http_body_util::BodyExt as _;
+use axum::body::{Body, Bytes, HttpBody};
+use hyper::body::{Frame, SizeHint};
 use tokio::io::{AsyncRead, ReadBuf};
-use tokio::time::{Instant, Sleep, sleep};
-use tokio_util::sync::CancellationToken;
 
 /// From RFC 9113, sections 3.4, 4.1 and 6.
 const PREFACE_BYTES: usize = 24;
 const FRAME_HEADER_BYTES: usize = 9;
+const DATA: u8 = 0x0;
 const HEADERS: u8 = 0x1;
+const SETTINGS: u8 = 0x4;
 const CONTINUATION: u8 = 0x9;
+const END_STREAM: u8 = 0x1;
+const ACK: u8 = 0x1;
+const PADDED: u8 = 0x8;
+const PRIORITY: u8 = 0x20;
 
-/// Pings, window updates and headers are never consumed by a handler, so the backlog also shrinks at this rate.
-const LEAK_BYTES_PER_SECOND: usize = 4 << 10;
+/// Sets the size of the header table to zero (RFC 7541, section 6.3).
+const DISABLE_TABLE: u8 = 0x20;
 
-/// Header frames that are closer than this are in at most two buffers.
-const HEADER_SPACING_BYTES: u64 = 4 << 10;
+/// The smallest of h2's read buffers.
+const BUFFER_BYTES: usize = 8 << 10;
 
-/// A connection without a gRPC stream is shut down once its headers may hold more buffers than this. Clients then open
-/// another. A connection with a stream counts against the limits of its client.
-const MAX_HEADER_BUFFERS: usize = 8;
+/// The header frames that may arrive before the client has disabled its table. It takes a round trip to learn of that.
+const MAX_EARLY_HEADER_FRAMES: usize = 16;
 
-/// What one connection has received.
+/// The data frames that a connection has received, and that no handler has read.
 #[derive(Debug)]
-pub(super) struct Input {
-    max_backlog: usize,
+pub(super) struct Backlog {
+    max_bytes: usize,
     state: Mutex<State>,
-    exhausted: CancellationToken,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
-    /// The bytes that were read from the socket, but not by a handler.
-    backlog: usize,
-    leaked_at: Instant,
-    header_buffers: usize,
-    /// The part of `header_buffers` that arrived during the shutdown.
-    late_header_buffers: usize,
-    /// The gRPC calls that the server has accepted, and that have not ended.
-    streams: usize,
+    frames: usize,
+    /// Everything that was received since `frames` was last zero. The frames can hold no other buffers.
+    bytes: usize,
     reader: Option<Waker>,
 }
 
-impl Input {
-    /// Pauses reading at `max_backlog` bytes, which must exceed the connection's flow control window.
-    pub(super) fn new(max_backlog: usize) -> Arc<Self> {
-        let state = State {
-            backlog: 0,
-            leaked_at: Instant::now(),
-            header_buffers: 0,
-            late_header_buffers: 0,
-            streams: 0,
-            reader: None,
-        };
-        Arc::new(Self { max_backlog, state: state.into(), exhausted: CancellationToken::new() })
+impl Backlog {
+    /// Pauses reading once the frames may hold `max_bytes`, which must exceed the connection's flow control window.
+    pub(super) fn new(max_bytes: usize) -> Arc<Self> {
+        Arc::new(Self { max_bytes, state: Mutex::default() })
     }
 
-    /// Resolves when the connection should be shut down.
-    pub(super) async fn exhausted(&self) {
-        self.exhausted.cancelled().await;
+    /// Returns a request body whose frames leave the backlog as they are read.
+    pub(super) fn track(self: &Arc<Self>, body: Body) -> Body {
+        Body::new(RequestBody { body, backlog: self.clone() })
     }
 
-    /// Returns a request body whose data leaves the backlog as it is read.
-    pub(super) fn track_request(self: &Arc<Self>, body: Body) -> Body {
-        let input = self.clone();
-        Body::new(body.map_frame(move |frame| {
-            if let Some(data) = frame.data_ref() {
-                input.consume(FRAME_HEADER_BYTES + data.len());
-            }
-            frame
-        }))
-    }
-
-    /// Returns the response body of a gRPC call, which keeps the connection from being shut down.
-    pub(super) fn track_stream(self: &Arc<Self>, body: Body) -> Body {
-        self.state().streams += 1;
-        let stream = OpenStream(self.clone());
-        Body::new(body.map_frame(move |frame| {
-            let _held = &stream;
-            frame
-        }))
-    }
-
-    fn consume(&self, bytes: usize) {
+    fn add(&self, frames: usize, bytes: usize) {
         let mut state = self.state();
-        state.backlog = state.backlog.saturating_sub(bytes);
+        state.frames += frames;
+        if state.frames > 0 {
+            state.bytes = state.bytes.saturating_add(bytes);
+        }
+    }
+
+    fn remove_frame(&self) {
+        let mut state = self.state();
+        state.frames = state.frames.saturating_sub(1);
+        if state.frames == 0 {
+            state.bytes = 0;
+        }
         if let Some(reader) = state.reader.take() {
             reader.wake();
         }
     }
 
-    /// Returns whether more may be read. If not, `reader` is woken once a handler has consumed data.
-    fn has_room(&self, reader: &Waker) -> bool {
+    fn poll_room(&self, context: &Context<'_>) -> Poll<()> {
         let mut state = self.state();
-        let seconds = state.leaked_at.elapsed().as_secs();
-        state.leaked_at += Duration::from_secs(seconds);
-        let leaked =
-            usize::try_from(seconds).unwrap_or(usize::MAX).saturating_mul(LEAK_BYTES_PER_SECOND);
-        state.backlog = state.backlog.saturating_sub(leaked);
-
-        let has_room =
-            state.backlog < self.max_backlog && state.late_header_buffers < MAX_HEADER_BUFFERS / 2;
-        if !has_room {
-            state.reader = Some(reader.clone());
+        if state.bytes < self.max_bytes || state.frames < self.max_bytes / BUFFER_BYTES {
+            return Poll::Ready(());
         }
-        has_room
-    }
-
-    fn record(&self, bytes: usize, header_buffers: usize) {
-        let mut state = self.state();
-        state.backlog += bytes;
-        state.header_buffers += header_buffers;
-        if self.exhausted.is_cancelled() {
-            state.late_header_buffers += header_buffers;
-        }
-        self.check_headers(&state);
-    }
-
-    fn check_headers(&self, state: &State) {
-        if state.streams == 0 && state.header_buffers > MAX_HEADER_BUFFERS {
-            self.exhausted.cancel();
-        }
+        state.reader = Some(context.waker().clone());
+        Poll::Pending
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -139,37 +94,86 @@ impl Input {
     }
 }
 
-struct OpenStream(Arc<Input>);
+struct RequestBody {
+    body: Body,
+    backlog: Arc<Backlog>,
+}
 
-impl Drop for OpenStream {
-    fn drop(&mut self) {
-        let mut state = self.0.state();
-        state.streams -= 1;
-        self.0.check_headers(&state);
+impl HttpBody for RequestBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context)?);
+        if frame.as_ref().and_then(Frame::data_ref).is_some_and(|data| !data.is_empty()) {
+            self.backlog.remove_frame();
+        }
+        Poll::Ready(frame.map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }
 
-/// Finds the header frames in the bytes that a client sends.
+impl Drop for RequestBody {
+    /// Removes the frames that were not read. Those that arrive later stay counted until the connection ends.
+    fn drop(&mut self) {
+        let mut context = Context::from_waker(Waker::noop());
+        while let Poll::Ready(Some(Ok(_))) = Pin::new(&mut *self).poll_frame(&mut context) {}
+    }
+}
+
+/// How far a client is with disabling its header table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum HeaderTable {
+    Enabled,
+    /// It has acknowledged the settings, so h2 no longer lets it raise the size.
+    Acknowledged,
+    /// The next byte is the first of a header block.
+    AtBlockStart,
+    Disabled,
+}
+
+/// Finds the frames in the bytes that a client sends.
 #[derive(Debug)]
 struct FrameScanner {
-    position: u64,
     /// The bytes before the next frame.
     remaining: usize,
     /// The part of the next frame's header that has arrived.
     header: Vec<u8>,
-    /// The position from which a header frame counts as being in another buffer.
-    next_buffer: u64,
+    table: HeaderTable,
+    early_header_frames: usize,
 }
 
 impl FrameScanner {
     fn new() -> Self {
-        Self { position: 0, remaining: PREFACE_BYTES, header: Vec::new(), next_buffer: 0 }
+        Self {
+            remaining: PREFACE_BYTES,
+            header: Vec::new(),
+            table: HeaderTable::Enabled,
+            early_header_frames: 0,
+        }
     }
 
-    /// Returns the number of further buffers that the header frames in `bytes` may hold.
+    /// Returns the number of data frames that start in `bytes`, without those that only end a stream.
     fn scan(&mut self, mut bytes: &[u8]) -> usize {
-        let mut buffers = 0;
-        loop {
+        let mut data_frames = 0;
+        while let Some(&first) = bytes.first() {
+            if self.table == HeaderTable::AtBlockStart {
+                self.table = match first {
+                    DISABLE_TABLE => HeaderTable::Disabled,
+                    _ => HeaderTable::Acknowledged,
+                };
+            }
+
             let skipped = self.remaining.min(bytes.len());
             self.remaining -= skipped;
             bytes = &bytes[skipped..];
@@ -177,30 +181,42 @@ impl FrameScanner {
             let taken = bytes.len().min(FRAME_HEADER_BYTES - self.header.len());
             self.header.extend_from_slice(&bytes[..taken]);
             bytes = &bytes[taken..];
-            self.position += (skipped + taken) as u64;
 
-            let [high, middle, low, kind, _, _, _, _, _] = self.header[..] else { return buffers };
+            let [high, middle, low, kind, flags, _, _, _, _] = self.header[..] else { break };
             self.header.clear();
             self.remaining = u32::from_be_bytes([0, high, middle, low]) as usize;
-            if matches!(kind, HEADERS | CONTINUATION) && self.position >= self.next_buffer {
-                self.next_buffer = self.position + HEADER_SPACING_BYTES;
-                buffers += 1;
+            if kind == DATA && (self.remaining > 0 || flags & END_STREAM == 0) {
+                data_frames += 1;
             }
+            self.track_table(kind, flags);
         }
+        data_frames
+    }
+
+    fn track_table(&mut self, kind: u8, flags: u8) {
+        if self.table != HeaderTable::Disabled && matches!(kind, HEADERS | CONTINUATION) {
+            self.early_header_frames += 1;
+        }
+
+        let starts_with_block = self.remaining > 0 && flags & (PADDED | PRIORITY) == 0;
+        self.table = match (self.table, kind) {
+            (HeaderTable::Enabled, SETTINGS) if flags & ACK != 0 => HeaderTable::Acknowledged,
+            (HeaderTable::Acknowledged, HEADERS) if starts_with_block => HeaderTable::AtBlockStart,
+            (unchanged, _) => unchanged,
+        };
     }
 }
 
-/// Reads an HTTP/2 connection within the limits of its [`Input`], if it has one.
+/// Reads an HTTP/2 connection within these limits, if it has a [`Backlog`].
 pub(super) struct LimitedReader<R> {
     reader: R,
-    input: Option<Arc<Input>>,
+    backlog: Option<Arc<Backlog>>,
     frames: FrameScanner,
-    pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl<R> LimitedReader<R> {
-    pub(super) fn new(reader: R, input: Option<Arc<Input>>) -> Self {
-        Self { reader, input, frames: FrameScanner::new(), pause: None }
+    pub(super) fn new(reader: R, backlog: Option<Arc<Backlog>>) -> Self {
+        Self { reader, backlog, frames: FrameScanner::new() }
     }
 }
 
@@ -210,20 +226,25 @@ impl<R: AsyncRead + Unpin> AsyncRead for LimitedReader<R> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { reader, input, frames, pause } = self.get_mut();
-        let Some(input) = input else { return Pin::new(reader).poll_read(context, buffer) };
+        let Self { reader, backlog, frames } = self.get_mut();
+        let Some(backlog) = backlog else { return Pin::new(reader).poll_read(context, buffer) };
 
-        while !input.has_room(context.waker()) {
-            let timer = pause.get_or_insert_with(|| Box::pin(sleep(Duration::from_secs(1))));
-            ready!(timer.as_mut().poll(context));
-            *pause = None;
+        if frames.table != HeaderTable::Disabled
+            && frames.early_header_frames > MAX_EARLY_HEADER_FRAMES
+        {
+            let error = io::Error::other("the client did not disable its header table");
+            return Poll::Ready(Err(error));
         }
-        *pause = None;
+        ready!(backlog.poll_room(context));
 
         let before = buffer.filled().len();
         ready!(Pin::new(reader).poll_read(context, buffer))?;
         let bytes = &buffer.filled()[before..];
-        input.record(bytes.len(), frames.scan(bytes));
+
+        let earlier = frames.early_header_frames;
+        backlog.add(frames.scan(bytes), bytes.len());
+        // Frames that arrive together share a buffer, so they count as one.
+        frames.early_header_frames = frames.early_header_frames.min(earlier + 1);
         Poll::Ready(Ok(()))
     }
 }
@@ -231,73 +252,71 @@ impl<R: AsyncRead + Unpin> AsyncRead for LimitedReader<R> {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt as _;
+    use http_body_util::BodyExt as _;
     use tokio::io::AsyncReadExt as _;
 
     use super::*;
 
     const UNKNOWN: u8 = 0xfa;
+    const MAX_BYTES: usize = 4 * BUFFER_BYTES;
 
-    fn frame(kind: u8, length: u16) -> Vec<u8> {
-        let [middle, low] = length.to_be_bytes();
-        let mut frame = vec![0, middle, low, kind, 0, 0, 0, 0, 1];
-        frame.resize(FRAME_HEADER_BYTES + usize::from(length), HEADERS);
-        frame
+    fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
+        let [middle, low] = u16::try_from(payload.len()).unwrap().to_be_bytes();
+        [&[0, middle, low, kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// Returns the start of a connection with `count` header frames, each followed by `padding` bytes.
-    fn spread_headers(count: usize, padding: u16) -> Vec<u8> {
-        let pair = [frame(HEADERS, 6), frame(UNKNOWN, padding)].concat();
-        [vec![0; PREFACE_BYTES], pair.repeat(count)].concat()
+    /// Returns a connection that starts with the frames `start`, and then has 100 times `repeated` and padding.
+    fn padded(start: &[Vec<u8>], repeated: &[u8]) -> Vec<u8> {
+        let pair = [repeated, &frame(UNKNOWN, 0, &[0; 8000])].concat();
+        [vec![0; PREFACE_BYTES], start.concat(), pair.repeat(100)].concat()
     }
 
     /// Returns how many bytes can be read without waiting.
-    fn read_available(reader: &mut LimitedReader<&[u8]>) -> usize {
+    fn read_available(reader: &mut LimitedReader<&[u8]>, chunk_size: usize) -> io::Result<usize> {
         let mut total = 0;
-        while let Some(Ok(read @ 1..)) = reader.read(&mut [0; 1000]).now_or_never() {
+        let mut chunk = vec![0; chunk_size];
+        while let Some(read @ 1..) = reader.read(&mut chunk).now_or_never().transpose()? {
             total += read;
         }
-        total
-    }
-
-    #[test]
-    fn counts_only_header_frames_that_are_far_apart() {
-        for chunk_size in [1, 7, 100_000] {
-            let count = |bytes: Vec<u8>| {
-                let mut scanner = FrameScanner::new();
-                bytes.chunks(chunk_size).map(|chunk| scanner.scan(chunk)).sum::<usize>()
-            };
-            assert_eq!(count(spread_headers(20, 5000)), 20);
-            assert_eq!(count(spread_headers(20, 0)), 1);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn reads_ahead_of_the_handlers_by_a_limited_amount() {
-        let bytes = [vec![0; PREFACE_BYTES], frame(UNKNOWN, 60_000)].concat();
-        let input = Input::new(10_000);
-        let mut reader = LimitedReader::new(&bytes[..], Some(input.clone()));
-        assert_eq!(read_available(&mut reader), 10_000);
-
-        input.track_request(Body::from(vec![0; 2991])).collect().await.unwrap();
-        assert_eq!(read_available(&mut reader), 3000);
-
-        tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(read_available(&mut reader), 5000);
+        Ok(total)
     }
 
     #[tokio::test]
-    async fn spread_headers_end_a_connection_once_it_has_no_stream() {
-        let bytes = spread_headers(100, 5000);
+    async fn pauses_while_queued_frames_may_hold_many_buffers() {
+        let bytes = padded(&[], &frame(DATA, 0, b"x"));
+        let backlog = Backlog::new(MAX_BYTES);
+        let mut reader = LimitedReader::new(&bytes[..], Some(backlog.clone()));
+        assert_eq!(read_available(&mut reader, 1000).unwrap(), 33_000);
 
-        let input = Input::new(usize::MAX);
-        let read = read_available(&mut LimitedReader::new(&bytes[..], Some(input.clone())));
-        assert!(input.exhausted.is_cancelled() && read < 65_000, "{read}");
+        // A large frame that is read makes room for only one more.
+        let large = || backlog.track(Body::from(vec![0; 16_000]));
+        large().collect().await.unwrap();
+        drop(large());
+        assert_eq!(read_available(&mut reader, 1000).unwrap(), 8000);
+    }
 
-        let input = Input::new(usize::MAX);
-        let stream = input.track_stream(Body::empty());
-        let read = read_available(&mut LimitedReader::new(&bytes[..], Some(input.clone())));
-        assert!(!input.exhausted.is_cancelled() && read == bytes.len());
-        drop(stream);
-        assert!(input.exhausted.is_cancelled());
+    #[test]
+    fn many_small_frames_in_few_buffers_are_read() {
+        let bytes = [vec![0; PREFACE_BYTES], frame(DATA, 0, b"x").repeat(1000)].concat();
+        let mut reader = LimitedReader::new(&bytes[..], Some(Backlog::new(MAX_BYTES)));
+        assert_eq!(read_available(&mut reader, 1000).unwrap(), bytes.len());
+    }
+
+    #[test]
+    fn client_must_disable_its_header_table() {
+        let ack = frame(SETTINGS, ACK, &[]);
+        let disable = frame(HEADERS, 0, &[DISABLE_TABLE]);
+        let request = frame(HEADERS, 0, &[0x82]);
+        for chunk_size in [1, 7, BUFFER_BYTES] {
+            let is_read = |start: &[Vec<u8>]| {
+                let bytes = padded(start, &request);
+                let mut reader = LimitedReader::new(&bytes[..], Some(Backlog::new(MAX_BYTES)));
+                read_available(&mut reader, chunk_size).is_ok()
+            };
+            assert!(is_read(&[request.clone(), ack.clone(), disable.clone()]));
+            assert!(!is_read(std::slice::from_ref(&ack)));
+            assert!(!is_read(&[disable.clone(), ack.clone()]), "it could raise the size again");
+            assert!(!is_read(&[ack.clone(), frame(HEADERS, PADDED, &[DISABLE_TABLE])]));
+        }
     }
 }

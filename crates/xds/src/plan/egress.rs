@@ -631,11 +631,14 @@ impl Egress<'_> {
         let Some(chain_bytes) = self.charge_chain(mesh, &first.key, &chain) else { return };
 
         let cluster = self.charge_health_check(mesh_name, cluster, &outbound.health_checks);
-        self.insert(External { key: first.key.clone(), cluster, chain, chain_bytes });
+        self.insert(
+            External { key: first.key.clone(), cluster, chain, chain_bytes },
+            &first.secrets,
+        );
     }
 
     /// Adds an external service, as far as Envoy's earlier responses allow.
-    fn insert(&mut self, mut external: External) {
+    fn insert(&mut self, mut external: External, secrets: &[String]) {
         let access = &external.chain.mtls.access;
         let previous = self.proxy.moves.previous_access(&external.cluster, access);
         if !previous.is_empty() {
@@ -647,6 +650,11 @@ impl Egress<'_> {
         if let Some(error) = self.proxy.rejected.error(external.key.mesh(), name, encode) {
             let message = format!("gets no traffic, because the egress rejects it: {error}");
             self.plan.report(Problem::skipped(&external.key, message));
+            for secret in secrets {
+                let key = Key::new(Kind::Secret, external.key.mesh(), secret);
+                let message = "the egress rejects an external service that uses it";
+                self.plan.report(Problem::skipped(&key, message));
+            }
             self.plan.rejected.insert(name.clone());
             return;
         }

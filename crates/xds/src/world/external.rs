@@ -33,6 +33,8 @@ pub(crate) struct External {
     pub(crate) intercepts: bool,
     /// Fails if Envoy would reject a certificate or key, or if its policies are unknown.
     pub(crate) tls: Result<Option<Arc<Origination<Pem>>>, Problem>,
+    /// The names of the Secrets that `tls` comes from.
+    pub(crate) secrets: Vec<String>,
     /// The Secrets whose content makes `tls` fail. Their writers may not be able to see the service.
     pub(crate) unusable_secrets: Vec<Problem>,
     /// Its inbound policies, and the callers that they allow.
@@ -157,6 +159,7 @@ impl MeshWorld {
                 };
                 External {
                     tls: tls.map_err(skipped),
+                    secrets: servers.tls.as_ref().map_or_else(Vec::new, secret_names),
                     unusable_secrets,
                     key,
                     tags,
@@ -337,6 +340,11 @@ impl LoadError {
         let keys = self.secrets.iter().map(|name| Key::new(Kind::Secret, mesh, name));
         keys.map(|key| Problem::skipped(&key, &message)).collect()
     }
+}
+
+fn secret_names(tls: &Origination<Source>) -> Vec<String> {
+    let sources = tls.ca.iter().chain(tls.client.iter().flatten());
+    sources.filter_map(Source::secret).map(str::to_owned).collect()
 }
 
 /// Returns false for an elliptic curve certificate whose key must not sign a handshake. Envoy does not check others.
