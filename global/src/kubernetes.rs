@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use higuma_kubernetes::{Importer, KubernetesFlags, Watcher};
-use higuma_model::{Key, Kind, Role, ZoneRevocations, zone_from_uri};
+use higuma_model::{Key, Kind, Quotas, Role, ZoneRevocations, zone_from_uri};
 use higuma_rest::{Api, stateful_set};
 use higuma_serve::axum::http::StatusCode;
 use higuma_serve::axum::routing::post;
@@ -19,27 +19,36 @@ use tokio::sync::watch;
 
 const MAX_PEM_BYTES: u64 = 1 << 20;
 
+/// Returns `None` outside Kubernetes.
+pub(crate) async fn connect(
+    flags: &KubernetesFlags,
+    quotas: &Arc<Quotas>,
+) -> anyhow::Result<Option<Watcher>> {
+    let Some(placement) = flags.placement(Role::Global, &[], quotas.clone()) else {
+        return Ok(None);
+    };
+    Ok(Some(Watcher::new(placement).await?))
+}
+
 /// Starts the tasks that the flags ask for.
-pub(crate) async fn start(
+pub(crate) fn start(
     flags: &KubernetesFlags,
     api: &Arc<Api>,
     ready: watch::Sender<Readiness>,
     tasks: &mut Tasks,
-) -> anyhow::Result<()> {
+) {
     if flags.pod_index.is_some() {
         let replace = stateful_set::replace_members(api.store.clone(), tasks.token());
         tasks.spawn("members", futures::FutureExt::map(replace, Ok));
     }
-    let Some(placement) = flags.placement(Role::Global, &[], api.quotas.clone()) else {
-        return Ok(());
-    };
-    let (watcher, api, stop) = (Watcher::new(placement).await?, api.clone(), tasks.token());
+    let Some(watcher) = api.kubernetes.clone() else { return };
+    let api = api.clone();
+    let stop = tasks.token();
     tasks.spawn("Kubernetes", watcher.clone().run(ready, tasks.token()));
     tasks.spawn("import", async move {
         stop.run_until_cancelled(import_while_leader(&watcher, &api)).await;
         Ok(())
     });
-    Ok(())
 }
 
 async fn import_while_leader(watcher: &Watcher, api: &Api) {

@@ -97,6 +97,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         progress: Arc::new(zone_registry.reports.clone()),
         quotas: zone_registry.quotas.clone(),
         safe_mode: args.safe_mode,
+        kubernetes: kubernetes::connect(&args.kubernetes, &zone_registry.quotas).await?,
         loopback: Loopback::Denied,
         localhost_is_admin: args.rest.localhost_is_admin,
         local_credential: Some(local_credential.clone()),
@@ -107,7 +108,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         credentials,
     });
     expiry::monitor(&api, &metrics, &mut tasks);
-    kubernetes::start(&args.kubernetes, &api, ready, &mut tasks).await?;
+    kubernetes::start(&args.kubernetes, &api, ready, &mut tasks);
     let router = zones::router(api, zone_registry);
     let rest = rest.run(router, tasks.token(), || local_credential.publish());
     tasks.spawn("REST and store", serve_until_shutdown(store, rest, tasks.token()));

@@ -202,6 +202,7 @@ fn api(
         progress: Arc::new(LocalProgress { zone: zone.clone(), sync_state: sync_state.clone() }),
         quotas: zone.quotas.clone(),
         safe_mode: zone.safe_mode,
+        kubernetes: None,
         loopback: args.loopback(),
         localhost_is_admin: args.rest.localhost_is_admin,
         local_credential: Some(local_credential),

@@ -10,6 +10,8 @@ pub const NOT_COVERED: &str =
     "is registered with tags or labels that this credential does not cover";
 /// The pod was deleted, or its labels no longer define this proxy.
 pub const POD_IS_GONE: &str = "does not know pod";
+/// The zone rejects the proxy's document, and has none stored. It no longer waits for that proxy to confirm a change.
+pub const NOT_REGISTERED: &str = "the proxy is not registered";
 /// Another process has the proxy's name.
 pub const NAME_IN_USE: &str = "is held by another running proxy";
 /// Another proxy has one of the proxy's addresses.

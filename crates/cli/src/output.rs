@@ -73,17 +73,19 @@ fn needs_escape(c: char) -> bool {
     c != '\n' && is_unprintable(c)
 }
 
-/// Escapes control characters. They occur only inside strings, so the JSON value is unchanged.
+/// Escapes the control characters of valid JSON, without changing its value.
 pub(crate) fn escape_json(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {
-        match needs_escape(c) {
-            true => {
-                let mut units = [0; 2];
-                escaped
-                    .extend(c.encode_utf16(&mut units).iter().map(|unit| format!("\\u{unit:04x}")));
+        if matches!(c, '\t' | '\r') {
+            // These can only stand between values, where an escape is not allowed.
+            escaped.push(' ');
+        } else if needs_escape(c) {
+            for unit in c.encode_utf16(&mut [0; 2]) {
+                escaped.push_str(&format!("\\u{unit:04x}"));
             }
-            false => escaped.push(c),
+        } else {
+            escaped.push(c);
         }
     }
     escaped
@@ -213,6 +215,11 @@ mod tests {
     fn is_printable_lines(text: &str) -> bool {
         let is_control = |c: char| (c.is_control() && c != '\n') || c == '\u{202e}';
         !text.contains(is_control) && !text.contains("\nweb-1")
+    }
+
+    #[test]
+    fn json_with_any_whitespace_stays_valid() {
+        assert_eq!(escape_json("{\r\n\t\"a\": \"\u{9b}\"}"), "{ \n \"a\": \"\\u009b\"}");
     }
 
     #[test]

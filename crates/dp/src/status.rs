@@ -6,7 +6,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use higuma_api::rejection::{ADDRESS_IN_USE, NAME_IN_USE, NOT_COVERED, POD_IS_GONE, REVOKED};
+use higuma_api::rejection::{
+    ADDRESS_IN_USE, NAME_IN_USE, NOT_COVERED, NOT_REGISTERED, POD_IS_GONE, REVOKED,
+};
 use higuma_serve::{Metrics, Readiness};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -84,7 +86,7 @@ impl Status {
 
     fn schedule_eviction(&self, reason: &str) {
         let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| reason.contains(phrase));
-        let grace = if mentions(&[REVOKED, NOT_COVERED, POD_IS_GONE]) {
+        let grace = if mentions(&[REVOKED, NOT_COVERED, NOT_REGISTERED, POD_IS_GONE]) {
             CREDENTIAL_GRACE
         } else if mentions(&[NAME_IN_USE, ADDRESS_IN_USE]) {
             CONFLICT_GRACE
@@ -106,8 +108,8 @@ impl Status {
         matches!(*self.link.borrow(), Link::Rejected(_))
     }
 
-    /// Returns whether the zone rejects the proxy because its credential is revoked, its pod is gone, or its name or address
-    /// belongs to another. The zone no longer waits for such a proxy to confirm a change.
+    /// Returns whether the zone rejects the proxy because its credential is revoked, its pod is gone, its document is no longer
+    /// admitted, or its name or address belongs to another. The zone no longer waits for such a proxy to confirm a change.
     pub(crate) fn is_evicted(&self) -> bool {
         lock(&self.evicted_at).is_some_and(|deadline| Instant::now() >= deadline)
     }

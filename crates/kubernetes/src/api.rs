@@ -1,11 +1,16 @@
 //! Untyped access to the API server. Callers keep only the fields that they need.
 
+use std::time::Duration;
+
 use anyhow::Context as _;
 use higuma_model::{Document, Kind};
 use kube::api::{Api, ApiResource, DynamicObject};
+use kube::client::retry::RetryPolicy;
 use kube::core::DynamicResourceScope;
 use kube::{Client, Config, Resource};
 use serde_json::{Value, json};
+use tower::BoxError;
+use tower::retry::Retry;
 
 use crate::lenient::{Lenient, with_lossy_utf8};
 
@@ -85,9 +90,24 @@ pub(crate) fn plural(kind: Kind) -> String {
 
 /// Creates a client from the pod's service account or from `KUBECONFIG`, without connecting.
 pub(crate) async fn client() -> anyhow::Result<Client> {
-    let config = Config::infer().await.context("no Kubernetes credentials: run in a pod")?;
+    let mut config = Config::infer().await.context("no Kubernetes credentials: run in a pod")?;
+    config.default_retry = false;
     let client = Client::try_from(config).context("invalid Kubernetes credentials")?;
-    Ok(with_lossy_utf8(client))
+    Ok(with_lossy_utf8(with_brief_retries(client)?))
+}
+
+/// Retries requests that the API server has no capacity for. kube's default would hide an error for several minutes.
+fn with_brief_retries(client: Client) -> anyhow::Result<Client> {
+    const MAX_RETRIES: u32 = 3;
+
+    let policy =
+        RetryPolicy::new(Duration::from_millis(200), Duration::from_secs(1), MAX_RETRIES, false)?;
+    let namespace = client.default_namespace().to_owned();
+    let send = tower::service_fn(move |request| {
+        let client = client.clone();
+        async move { client.send(request).await.map_err(BoxError::from) }
+    });
+    Ok(Client::new(Retry::new(policy, send), namespace))
 }
 
 /// Returns the elements of an array, or none for any other value.

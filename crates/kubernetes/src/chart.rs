@@ -1,18 +1,19 @@
 //! Rendering of the Helm chart without Helm. Its templates use only Go's built-in functions, `toJson`,
-//! `list`, `fail` and `lookup`, which finds nothing here.
+//! `join`, `list`, `repeat`, `fail` and `lookup`, which finds nothing here.
 
 use gotmpl::{Template, TemplateError};
 use serde_json::{Value, json};
 
 const VALUES: &str = include_str!("../../../deploy/chart/values.yaml");
 const SCHEMA: &str = include_str!("../../../deploy/chart/values.schema.json");
-const TEMPLATES: [&str; 6] = [
+const TEMPLATES: [&str; 7] = [
     include_str!("../../../deploy/chart/templates/_helpers.tpl"),
     include_str!("../../../deploy/chart/templates/control-plane.yaml"),
     include_str!("../../../deploy/chart/templates/injector.yaml"),
     include_str!("../../../deploy/chart/templates/ingress.yaml"),
     include_str!("../../../deploy/chart/templates/egress.yaml"),
     include_str!("../../../deploy/chart/templates/rbac.yaml"),
+    include_str!("../../../deploy/chart/templates/admission-policy.yaml"),
 ];
 
 /// Invalid values for the chart.
@@ -43,6 +44,7 @@ pub fn render(namespace: &str, overrides: &[Value]) -> Result<String, ChartError
         .func("toJson", move |args| Ok(argument(args).to_string().into()))
         .func("join", |args| Ok(join(args).into()))
         .func("list", |args| Ok(args.to_vec().into()))
+        .func("repeat", |args| Ok(repeat(args).into()))
         .func("lookup", |_| Ok(gotmpl::Value::Nil))
         .func("fail", move |args| Err(TemplateError::Exec(argument(args).to_string())));
     Ok(template.parse(&TEMPLATES.join("\n"))?.execute_to_string(&from_json(&data))?)
@@ -54,6 +56,14 @@ fn join(args: &[gotmpl::Value]) -> String {
     let list = to_json(list);
     let items = Vec::from_iter(crate::api::items(&list).iter().filter_map(Value::as_str));
     items.join(to_json(separator).as_str().unwrap_or_default())
+}
+
+/// Helm's `repeat COUNT STRING`.
+fn repeat(args: &[gotmpl::Value]) -> String {
+    let [gotmpl::Value::Int(count), gotmpl::Value::String(text)] = args else {
+        return String::new();
+    };
+    text.repeat(usize::try_from(*count).unwrap_or_default())
 }
 
 /// Applies the keywords that the chart's schema uses, except for patterns.

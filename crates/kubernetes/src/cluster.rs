@@ -134,6 +134,8 @@ pub struct Cluster {
     pub(crate) manifests: BTreeMap<Kind, Table<Manifest>>,
     /// The cluster's UID, and the JSON Web Key Set that verifies its service account tokens.
     pub(crate) keys: Option<(Arc<str>, Arc<str>)>,
+    /// Whether the API server is unavailable, so that other replicas may know newer objects.
+    pub(crate) is_stale: bool,
 }
 
 /// A custom resource whose current generation has the condition `Accepted=False`.

@@ -128,6 +128,14 @@ impl Cluster {
             return stored.and_then(stored_proxy).ok_or_else(|| PodError::Pending(reason.into()));
         }
 
+        let known = self.pods.get(&identity.namespace, &identity.name);
+        let may_be_newer = self.is_stale
+            && known.is_none_or(|pod| pod.uid != identity.uid)
+            && !self.pods.is_omitted(&identity.namespace, &identity.name);
+        if may_be_newer && let Some(proxy) = stored.and_then(stored_proxy) {
+            return Ok(proxy);
+        }
+
         let address = self.pod_address(&identity.namespace, &identity.name);
         if stored.is_some() && address.is_none() {
             return Err(PodError::Unknown(key.name().to_owned()));
@@ -145,8 +153,8 @@ impl Cluster {
             return Ok(PodProxy { problems: vec![reason], ..proxy });
         }
 
-        let pod = self.pods.get(&identity.namespace, &identity.name);
-        let pod = pod.filter(|pod| pod.uid == identity.uid && keys(key.name(), pod).contains(key));
+        let pod =
+            known.filter(|pod| pod.uid == identity.uid && keys(key.name(), pod).contains(key));
         let pod = pod.filter(|pod| !pod.uses_host_network || key.kind() != Kind::Dataplane);
         let pod = pod.ok_or_else(|| PodError::Unknown(key.name().to_owned()))?;
         let address = address.ok_or_else(|| PodError::Pending("the pod has no IP yet".into()))?;
@@ -224,6 +232,7 @@ impl Cluster {
     pub fn is_deleted(&self, proxy: &Resource) -> bool {
         let Some((name, namespace)) = proxy.key.name().rsplit_once('.') else { return false };
         self.uid().is_some_and(|uid| proxy.source_cluster() == Some(uid))
+            && !self.is_stale
             && !self.pods.is_omitted(namespace, name)
             && self.pods.get(namespace, name).map(|pod| &pod.uid) != proxy.labels.get(POD_UID_LABEL)
     }

@@ -2,6 +2,7 @@
 
 mod usage;
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -37,6 +38,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(3);
 /// How long a watch must stay up to reset its backoff. A successful list proves nothing, because a
 /// role may permit lists but not watches.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
+/// How long a watch must keep failing to be reported.
+const REPORT_AFTER: Duration = Duration::from_secs(10);
 /// Interval between requests for the service account keys, which also detect an outage.
 const KEYS_INTERVAL: Duration = Duration::from_secs(15);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,6 +55,14 @@ pub struct Watcher {
     pub(crate) placement: Arc<Placement>,
     cluster: watch::Sender<Cluster>,
     usage: Arc<Mutex<Usage>>,
+    /// By kind.
+    failures: Arc<Mutex<BTreeMap<String, WatchFailure>>>,
+}
+
+/// The state of a watch that has not caught up since an error.
+struct WatchFailure {
+    since: Instant,
+    last_error: String,
 }
 
 impl Watcher {
@@ -61,7 +72,13 @@ impl Watcher {
     /// Fails if the process has no Kubernetes credentials.
     pub async fn new(placement: Placement) -> anyhow::Result<Self> {
         let (client, cluster) = (api::client().await?, watch::Sender::default());
-        Ok(Self { client, placement: Arc::new(placement), cluster, usage: Arc::default() })
+        Ok(Self {
+            client,
+            placement: Arc::new(placement),
+            cluster,
+            usage: Arc::default(),
+            failures: Arc::default(),
+        })
     }
 
     pub fn placement(&self) -> &Placement {
@@ -70,6 +87,22 @@ impl Watcher {
 
     pub fn cluster(&self) -> watch::Receiver<Cluster> {
         self.cluster.subscribe()
+    }
+
+    /// Describes the kinds whose changes do not arrive, if there are any.
+    pub fn problem(&self) -> Option<String> {
+        let failures = self.failures();
+        let mut lasting =
+            failures.iter().filter(|(_, failure)| failure.since.elapsed() >= REPORT_AFTER);
+        let (kind, failure) = lasting.next()?;
+        let others = match lasting.count() {
+            0 => String::new(),
+            count => format!(" and {count} more kinds"),
+        };
+        Some(format!(
+            "it cannot watch {kind}{others} on Kubernetes, and misses their changes: {}",
+            failure.last_error
+        ))
     }
 
     /// Watches until `stop`. An outage is noted in `readiness`, and leaves the state as it was.
@@ -146,6 +179,9 @@ impl Watcher {
                     }
 
                     let can_resume = self.can_resume(&error, listed_from.as_deref()).await;
+                    if !can_resume {
+                        self.record_failure(&of, &error);
+                    }
                     tokio::time::sleep(delays.next_delay()).await;
                     if can_resume {
                         watching_since = Some(Instant::now());
@@ -173,6 +209,7 @@ impl Watcher {
                     listed_from = Some(self.uid().await);
                     listed.cluster.clone_from(&listed_from);
                     self.cluster.send_modify(|state| *table(state) = std::mem::take(&mut listed));
+                    self.failures().remove(of.kind());
                     watching_since = Some(Instant::now());
                     continue;
                 }
@@ -189,6 +226,24 @@ impl Watcher {
 
             self.cluster.send_if_modified(|state| table(state).set(key, entry));
         }
+    }
+
+    fn record_failure(&self, of: &Type, error: &watcher::Error) {
+        let mut failures = self.failures();
+        // A kind without a definition has no objects.
+        if matches!(error, watcher::Error::InitialListFailed(kube::Error::Api(status)) if status.code == 404)
+        {
+            failures.remove(of.kind());
+            return;
+        }
+
+        let since = failures.get(of.kind()).map_or_else(Instant::now, |failure| failure.since);
+        failures
+            .insert(of.kind().to_owned(), WatchFailure { since, last_error: error.to_string() });
+    }
+
+    fn failures(&self) -> MutexGuard<'_, BTreeMap<String, WatchFailure>> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn usage(&self) -> MutexGuard<'_, Usage> {
@@ -284,6 +339,11 @@ impl Watcher {
         serde_json::from_str(&text).with_context(|| format!("{path} is not JSON"))
     }
 
+    fn set_stale(&self, is_stale: bool) {
+        self.cluster
+            .send_if_modified(|state| std::mem::replace(&mut state.is_stale, is_stale) != is_stale);
+    }
+
     async fn poll_keys(&self, readiness: watch::Sender<Readiness>) -> Infallible {
         let mut failures = None;
         loop {
@@ -291,11 +351,13 @@ impl Watcher {
             let delay = match fetched.context("timed out").and_then(|fetched| fetched) {
                 Ok(keys) => {
                     self.cluster.send_if_modified(|state| state.keys.replace(keys) != state.keys);
+                    self.set_stale(false);
                     readiness.send_modify(|readiness| readiness.done(COMPONENT));
                     failures = None;
                     KEYS_INTERVAL
                 }
                 Err(error) => {
+                    self.set_stale(true);
                     let reason = format!("the API server is unavailable: {error:#}");
                     readiness.send_modify(|readiness| readiness.note(COMPONENT, &*reason));
                     let start = || {

@@ -7,6 +7,7 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
+use higuma_kubernetes::Watcher;
 use higuma_model::spec::CaParams;
 use higuma_model::{Loopback, Quotas, Role, Timestamp};
 use higuma_serve::pki::PkiError;
@@ -67,6 +68,8 @@ pub struct Api {
     pub quotas: Arc<Quotas>,
     /// Whether to evaluate no resources, because one of them may crash the process.
     pub safe_mode: bool,
+    /// The Kubernetes watches of a global node. A zone reports on its own with its health.
+    pub kubernetes: Option<Watcher>,
     /// Whether proxies may be on loopback addresses.
     pub loopback: Loopback,
     /// Whether loopback callers are administrators without a token.

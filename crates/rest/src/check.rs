@@ -134,7 +134,7 @@ async fn measure(api: &Api) -> Result<Measurement, ApiError> {
         summarize(
             "resources",
             "no zone skips a resource",
-            [skipped(&propagation), unsynced(api, &state)].concat(),
+            [skipped(&propagation), unsynced(api, &state), unwatched(api)].concat(),
         ),
         summarize(
             "quotas",
@@ -311,6 +311,14 @@ fn out_of_sync(name: &str, problem: &str) -> Finding {
     let message = format!("zone {name} is not in sync: {}", shorten(problem));
     let fix = "check again after a large change or an outage; otherwise, see the zone's log";
     finding(Status::Fail, message, fix)
+}
+
+fn unwatched(api: &Api) -> Vec<Finding> {
+    let Some(problem) = api.kubernetes.as_ref().and_then(|watcher| watcher.problem()) else {
+        return Vec::new();
+    };
+    let message = format!("node {}: {}", api.store.node(), shorten(&problem));
+    vec![finding(Status::Fail, message, "check that `kubectl get KIND --all-namespaces` works")]
 }
 
 /// Reports resources that the zone still uses, although their owners may have deleted them.

@@ -102,6 +102,13 @@ impl ApiError {
         self
     }
 
+    /// Adds a clause to the detail.
+    #[must_use]
+    pub fn with_clause(mut self, clause: &str) -> Self {
+        self.detail = format!("{}; {clause}", self.detail);
+        self
+    }
+
     /// Creates a 400 error for a malformed request.
     pub fn bad_request(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "Bad Request", detail)

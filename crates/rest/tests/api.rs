@@ -105,6 +105,7 @@ impl Server {
             progress: Arc::new(NoProgress),
             quotas: Arc::new(higuma_model::Quotas::new(QUOTA, Vec::new())),
             safe_mode: false,
+            kubernetes: None,
             loopback: Loopback::Denied,
             localhost_is_admin: true,
             local_credential: None,

@@ -5,7 +5,7 @@
 //! too many connections are evictable, a new connection evicts one of the address that has the most.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::budget::{Budget, Permit};
 
-/// Limits the memory that clients without a credential can hold. A connection can take a few hundred kilobytes.
+/// Limits the memory that clients without a credential can hold.
 const MAX_EVICTABLE: usize = 2048;
 
 /// Only this many of the newest candidates are evicted, oldest first. The older ones can thus finish
@@ -91,7 +91,7 @@ impl Slots {
 
     /// Acquires a slot for a connection from `ip`. Returns `None` if all slots are protected.
     pub(crate) fn acquire(self: &Arc<Self>, ip: IpAddr) -> Option<Arc<Slot>> {
-        let address = network(ip);
+        let address = eviction_group(ip);
         let mut table = self.table();
         if table.used >= self.capacity || table.evictable_count >= MAX_EVICTABLE {
             table.evict(address)?;
@@ -119,6 +119,13 @@ pub(crate) fn network(ip: IpAddr) -> IpAddr {
         IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
         ip => ip,
     }
+}
+
+/// Any local user can connect from all of 127.0.0.0/8. With one connection from each of those, the host's own
+/// address would always have the most, and lose each new connection to the next.
+fn eviction_group(ip: IpAddr) -> IpAddr {
+    let address = network(ip);
+    if ip.to_canonical().is_loopback() { Ipv4Addr::LOCALHOST.into() } else { address }
 }
 
 /// The slot of one connection. Dropping it frees the slot.
@@ -239,8 +246,8 @@ impl Drop for RequestGuard {
 mod tests {
     use super::*;
 
-    const IP_A: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
-    const IP_B: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
+    const IP_A: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
+    const IP_B: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
 
     fn is_evicted(slot: &Slot) -> bool {
         slot.evicted.is_cancelled()
@@ -302,6 +309,24 @@ mod tests {
         for number in 1000..1100 {
             open.push(connect(number));
             assert!(!is_evicted(&open[1000]), "after {number}");
+        }
+    }
+
+    #[test]
+    fn local_user_cannot_lock_out_its_host_with_many_loopback_addresses() {
+        for host in [IP_A, Ipv4Addr::LOCALHOST.into()] {
+            let slots = Slots::new(65_536);
+            let mut flood = Vec::new();
+            for number in 0..3000 {
+                let source = Ipv4Addr::from_bits(0x7f01_0000 + number);
+                flood.push(slots.acquire(source.into()).unwrap());
+            }
+
+            let client = slots.acquire(host).unwrap();
+            for _ in 0..1000 {
+                flood.push(slots.acquire(host).unwrap());
+            }
+            assert!(!is_evicted(&client), "{host}");
         }
     }
 

@@ -109,7 +109,7 @@ impl Reports {
     }
 }
 
-/// Removes what a zone says about meshes that it may not serve, and shortens what is shown for each of its proxies.
+/// Removes what a zone says about meshes that it may not serve, and limits each text that is shown to one line.
 fn restrict(zone: &Zone, report: &mut ZoneReport) {
     let may_name = |key: Key| key.owning_mesh().is_none_or(|mesh| zone.may_serve(mesh));
     let was_complete = lists_all_laggards(report);
@@ -124,6 +124,11 @@ fn restrict(zone: &Zone, report: &mut ZoneReport) {
         "" => true,
         mesh => zone.may_serve(mesh),
     });
+    for Skipped { r#type, mesh, name, zone, namespace, reason, .. } in &mut report.skipped {
+        for text in [r#type, mesh, name, zone, namespace, reason] {
+            *text = text.replace('\n', " ");
+        }
+    }
     report.unlisted_skips.retain(|skips| zone.may_serve(&skips.mesh));
 
     let reported = MeshVersions(std::mem::take(&mut report.mesh_versions));
@@ -133,7 +138,7 @@ fn restrict(zone: &Zone, report: &mut ZoneReport) {
 
     let reasons = report.laggards.iter_mut().map(|proxy| &mut proxy.reason);
     for reason in reasons.chain([&mut report.pending]) {
-        *reason = reason.chars().take(MAX_REASON_CHARS).collect();
+        *reason = reason.replace('\n', " ").chars().take(MAX_REASON_CHARS).collect();
     }
 }
 

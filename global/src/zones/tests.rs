@@ -95,6 +95,7 @@ impl Global {
             progress: Arc::new(registry.reports.clone()),
             quotas: Arc::default(),
             safe_mode: false,
+            kubernetes: None,
             loopback: Loopback::Denied,
             localhost_is_admin: true,
             local_credential: None,

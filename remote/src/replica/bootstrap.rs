@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use higuma_api::rejection::NOT_REGISTERED;
 use higuma_model::spec::SERVICE_TAG;
 use higuma_model::{Document, Key, MAX_RESOURCE_BYTES, Rejection, Resource, UniqueKeys, Violation};
 use higuma_rest::{Action, ApiError};
@@ -187,9 +188,17 @@ fn admit(
     document: &Document,
     instance: &str,
 ) -> Result<(), ApiError> {
+    // A running proxy that nothing waits for must close its inbounds, because it would miss every denial.
+    let not_admitted = |error: ApiError| match zone.store.snapshot().get(&document.key()) {
+        Some(_) => error,
+        None => error.with_clause(NOT_REGISTERED),
+    };
+
     let proxy = VerifiedProxy::verify(zone, auth, document).map_err(|error| match error {
         VerifyError::Unauthenticated(error) => unauthenticated(&error, &document.key()),
-        VerifyError::Invalid(violations) => ApiError::invalid(Action::Put, violations),
+        VerifyError::Invalid(violations) => {
+            not_admitted(ApiError::invalid(Action::Put, violations))
+        }
         VerifyError::Pod(error) => {
             ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Pod not ready", error.to_string())
         }
@@ -200,12 +209,12 @@ fn admit(
         AdmissionError::Rejected(Rejection::MeshNotFound(_)) => {
             ApiError::new(StatusCode::NOT_FOUND, "Mesh not found", error.to_string())
         }
-        AdmissionError::Rejected(error) => ApiError::rejected(Action::Put, error),
-        AdmissionError::Full(_) => ApiError::new(
+        AdmissionError::Rejected(error) => not_admitted(ApiError::rejected(Action::Put, error)),
+        AdmissionError::Full(_) => not_admitted(ApiError::new(
             StatusCode::INSUFFICIENT_STORAGE,
             "Insufficient storage",
             error.to_string(),
-        ),
+        )),
     })?;
     zone.admit(&proxy, instance).map_err(|error| {
         tracing::warn!(proxy = %document.key(), reason = %error, "proxy rejected");

@@ -33,10 +33,17 @@ pub(crate) struct ConnectedProxy {
     pub(crate) connected: Timestamp,
     /// Whether this is an egress whose Envoy is not listening yet.
     pub(crate) starting: bool,
-    /// Whether the proxy is leaving. It is removed from the mesh, but its stream stays open.
-    pub(crate) leaving: bool,
-    /// Whether it is leaving because of a change to its pod, which may be undone. Its stream then closes.
-    withdrawn: bool,
+    pub(crate) membership: Membership,
+}
+
+/// Whether a connected proxy is part of the mesh.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Membership {
+    Member,
+    /// Its agent has asked to leave. It is removed from the mesh, but its stream stays open.
+    Leaving,
+    /// It is removed because of a change to its pod, which may be undone. Its stream then closes.
+    Withdrawn,
 }
 
 impl ConnectedProxy {
@@ -54,9 +61,13 @@ impl ConnectedProxy {
             report: None,
             connected,
             starting: false,
-            leaving: false,
-            withdrawn: false,
+            membership: Membership::Member,
         }
+    }
+
+    /// Returns whether the proxy is being removed from the mesh, for any reason.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.membership != Membership::Member
     }
 
     /// Stores a health report. Returns whether it changed.
@@ -101,7 +112,7 @@ impl ProxyTable {
 
     pub(crate) fn insert(&mut self, key: Key, proxy: ConnectedProxy) {
         self.remove(&key);
-        for address in proxy.addresses.iter().filter(|_| !proxy.leaving) {
+        for address in proxy.addresses.iter().filter(|_| !proxy.is_leaving()) {
             self.addresses.insert(Claim::new(&key, *address), key.clone());
         }
         self.by_key.insert(key, Arc::new(proxy));
@@ -252,7 +263,9 @@ impl ConnectedProxies {
             if admitted.is_err() {
                 return false;
             }
-            proxy.leaving |= self.leaving().get(&proxy.verified, &proxy.instance).is_some();
+            if self.leaving().get(&proxy.verified, &proxy.instance).is_some() {
+                proxy.membership = Membership::Leaving;
+            }
             if let Some((_, report)) = self.reports().get(&proxy.verified, &proxy.instance) {
                 proxy.set_report(report);
             }
@@ -292,7 +305,7 @@ impl ConnectedProxies {
             self.reports().insert(caller, instance, report.clone(), weight);
             proxies
                 .get_mut(caller.key())
-                .is_some_and(|proxy| !proxy.leaving && proxy.set_report(report))
+                .is_some_and(|proxy| !proxy.is_leaving() && proxy.set_report(report))
         });
         result
     }
@@ -312,7 +325,11 @@ impl ConnectedProxies {
                 return false;
             }
             proxies.free_addresses(key);
-            proxies.get_mut(key).is_some_and(|proxy| !std::mem::replace(&mut proxy.leaving, true))
+            let Some(proxy) = proxies.get_mut(key).filter(|proxy| !proxy.is_leaving()) else {
+                return false;
+            };
+            proxy.membership = Membership::Leaving;
+            true
         });
         is_connected
     }
@@ -326,8 +343,7 @@ impl ConnectedProxies {
 
             proxies.free_addresses(key);
             let Some(proxy) = proxies.get_mut(key) else { return false };
-            proxy.leaving = true;
-            proxy.withdrawn = true;
+            proxy.membership = Membership::Withdrawn;
             true
         });
     }
@@ -364,7 +380,7 @@ fn admit(
     claims: &AddressClaims,
 ) -> Result<(), RegisterError> {
     let key = caller.key();
-    if let Some(existing) = proxies.get(key).filter(|existing| !existing.leaving) {
+    if let Some(existing) = proxies.get(key).filter(|existing| !existing.is_leaving()) {
         if !existing.verified.is_covered_by(caller) {
             return Err(RegisterError::NotCovered(key.clone()));
         }
@@ -429,9 +445,9 @@ impl ConnectionGuard {
 
     pub(super) fn is_withdrawn(&self) -> bool {
         let proxies = self.proxies.proxies.borrow();
-        proxies
-            .get(&self.key)
-            .is_some_and(|existing| existing.stream == self.stream && existing.withdrawn)
+        proxies.get(&self.key).is_some_and(|existing| {
+            existing.stream == self.stream && existing.membership == Membership::Withdrawn
+        })
     }
 
     /// Returns whether the agent of this stream has asked to leave the mesh.
@@ -439,7 +455,7 @@ impl ConnectionGuard {
         let proxies = self.proxies.proxies.borrow();
         proxies
             .get(&self.key)
-            .is_some_and(|existing| existing.stream == self.stream && existing.leaving)
+            .is_some_and(|existing| existing.stream == self.stream && existing.is_leaving())
     }
 }
 
@@ -523,7 +539,7 @@ mod tests {
         assert!(proxies.watch().borrow().keys().next().is_none());
         let reconnected = register(&proxies, proxy(5, "a")).unwrap();
         assert!(
-            proxies.watch().borrow().get(&key).unwrap().leaving,
+            proxies.watch().borrow().get(&key).unwrap().is_leaving(),
             "a draining Envoy does not rejoin"
         );
         drop(reconnected);

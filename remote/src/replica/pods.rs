@@ -208,7 +208,7 @@ enum PodState {
 /// Derives the proxy of a pod again.
 fn refresh(zone: &Zone, proxy: &ConnectedProxy, may_wait: bool) -> PodState {
     let principal = proxy.verified.principal();
-    match VerifiedProxy::for_pod(zone, principal, may_wait).filter(|_| !proxy.leaving) {
+    match VerifiedProxy::for_pod(zone, principal, may_wait).filter(|_| !proxy.is_leaving()) {
         Some(Ok(verified)) => return replace(zone, proxy, verified),
         Some(Err(VerifyError::Pod(PodError::Unknown(_)))) => remove(zone, proxy),
         Some(Err(VerifyError::Invalid(violations))) => {

@@ -93,7 +93,9 @@ enum Outcome {
 /// Returns a client builder that loads the system's root certificates only if one of `urls` needs
 /// them. A container image may have none.
 pub(crate) fn builder<'a>(urls: impl IntoIterator<Item = &'a Url>) -> reqwest::ClientBuilder {
-    let builder = reqwest::Client::builder();
+    // A control plane does not listen on `::1`, so any local user could, and would receive tokens in plaintext.
+    let localhost = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
+    let builder = reqwest::Client::builder().resolve("localhost", localhost);
     match urls.into_iter().any(|url| url.scheme() == "https") {
         true => builder,
         false => builder.tls_certs_only([]),

@@ -99,7 +99,8 @@ fn stored_proxy_stays_until_its_own_cluster_has_lost_the_pod() {
     let resource = stored(&proxy.document, Owner::Zone("east".into()));
     let (mut other, emptied) = (cluster(), Cluster { pods: table(&[]), ..cluster() });
     other.pods = Table { cluster: Some("cluster-2".into()), ..table(&[]) };
-    for cluster in [Cluster::default(), other] {
+    let stale = Cluster { is_stale: true, ..emptied.clone() };
+    for cluster in [Cluster::default(), other, stale] {
         assert!(!cluster.is_deleted(&resource));
         let state = snapshot([resource.clone()]);
         assert_eq!(cluster.proxy(&identity(), &key(), &state, true).unwrap(), proxy);

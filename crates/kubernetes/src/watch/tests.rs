@@ -88,6 +88,7 @@ fn reset_after(lifetime: Duration) -> Response {
 fn watcher_for(router: Router) -> Watcher {
     Watcher {
         usage: Default::default(),
+        failures: Arc::default(),
         client: with_lossy_utf8(Client::new(router, "default")),
         placement: Arc::new(Placement::new(Role::Global, "mesh-system".to_owned(), &[])),
         cluster: watch::Sender::default(),
@@ -141,6 +142,29 @@ async fn resets_backoff_after_stable_watch() {
     let interval = watch_under(Fault::Reset(STABLE_AFTER)).await.last_interval();
 
     assert!(interval < STABLE_AFTER + 2 * INITIAL_BACKOFF, "{interval:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_a_kind_that_cannot_be_listed_until_it_can() {
+    let status = Arc::new(Mutex::new(StatusCode::INTERNAL_SERVER_ERROR));
+    let respond = async |State(status): State<Arc<Mutex<StatusCode>>>, uri: Uri| {
+        if uri.query().is_some_and(|query| query.contains("watch=true")) {
+            std::future::pending::<()>().await;
+        }
+        let status = *status.lock().unwrap();
+        let list = json!({"metadata": {"uid": "1", "resourceVersion": "7"}, "items": []});
+        if status.is_success() { Json(list).into_response() } else { status.into_response() }
+    };
+    let watcher = watcher_for(Router::new().fallback(respond).with_state(status.clone()));
+
+    let config = watcher::Config::default();
+    let watch = watcher.watch(Type::core("Namespace"), "", config, |state| &mut state.namespaces);
+    tokio::pin!(watch);
+    for (code, is_reported) in [(500, true), (404, false), (500, true), (200, false)] {
+        *status.lock().unwrap() = StatusCode::from_u16(code).unwrap();
+        tokio::time::timeout(2 * REPORT_AFTER, &mut watch).await.unwrap_err();
+        assert_eq!(watcher.problem().is_some(), is_reported, "{code}");
+    }
 }
 
 /// Returns an object that serde_json rejects in several ways.

@@ -74,6 +74,7 @@ async fn api(dir: &tempfile::TempDir, role: Role) -> Api {
         progress: Arc::new(FakeProgress),
         quotas: Arc::default(),
         safe_mode: false,
+        kubernetes: None,
         loopback: Loopback::Denied,
         localhost_is_admin: true,
         local_credential: None,

@@ -48,6 +48,7 @@ async fn api(dir: &tempfile::TempDir) -> Api {
         progress: Arc::new(NoProgress),
         quotas: Arc::new(higuma_model::Quotas::new(4_000, Vec::new())),
         safe_mode: false,
+        kubernetes: None,
         loopback: Loopback::Denied,
         localhost_is_admin: true,
         local_credential: None,

@@ -79,6 +79,7 @@ async fn rejects_invalid_backup_requests() {
         progress: Arc::new(NoProgress),
         quotas: Arc::new(higuma_model::Quotas::new(QUOTA, Vec::new())),
         safe_mode: false,
+        kubernetes: None,
         loopback: Loopback::Denied,
         localhost_is_admin: true,
         local_credential: None,

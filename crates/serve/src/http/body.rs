@@ -1,37 +1,57 @@
-//! Response bodies that detect clients that stop reading.
+//! Response bodies that bound what a client holds by not reading.
+//!
+//! A connection queues what a body yields, and drops the body at its end, even if the client has not taken the rest.
+//! A response therefore counts as in progress until the connection has released its last chunk, and the
+//! handler's body is not polled again before that. It keeps its permits for as long as its data is in memory.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue};
 use hyper::body::{Bytes, Frame, SizeHint};
 use tokio::time::{Instant, sleep_until};
 
 use crate::coarse_deadline;
 use crate::slots::RequestGuard;
 
-/// Maximum chunk size. The connection polls for the next chunk only when it has buffer space, so
-/// each poll shows that the client is reading.
+/// Maximum chunk size. Each chunk that the connection releases shows that the client is reading.
 const MAX_CHUNK_BYTES: usize = 64 << 10;
+
+/// Maximum length of a gRPC error, in percent-encoded bytes. Errors can quote the request, and nothing tells when
+/// the connection has sent a header.
+const MAX_GRPC_MESSAGE_BYTES: usize = 4096;
+const GRPC_MESSAGE: &str = "grpc-message";
 
 /// Tracks how long each response on a connection has been waiting for the client to read.
 #[derive(Debug, Default)]
-pub(super) struct StallDetector(Mutex<PendingResponses>);
+pub(super) struct StallDetector(Mutex<Responses>);
 
 #[derive(Debug, Default)]
-struct PendingResponses {
+struct Responses {
     next_id: u64,
-    since: BTreeMap<u64, Instant>,
+    /// Those that wait for the client, by ID.
+    waiting: BTreeMap<u64, WaitingResponse>,
+}
+
+#[derive(Debug)]
+struct WaitingResponse {
+    /// The time of the last progress.
+    since: Instant,
+    /// The chunks that are not sent yet. Zero before the body is first polled.
+    chunks: usize,
+    /// Woken when the last chunk is sent.
+    body: Option<Waker>,
 }
 
 impl StallDetector {
     /// Completes when a response has made no progress for `timeout`.
     pub(super) async fn stalled(&self, timeout: Duration) {
         loop {
-            let oldest = self.pending().since.values().min().copied();
+            let oldest = self.responses().waiting.values().map(|response| response.since).min();
             match oldest {
                 Some(since) if since.elapsed() >= timeout => return,
                 Some(since) => sleep_until(since + timeout).await,
@@ -41,19 +61,81 @@ impl StallDetector {
         }
     }
 
-    fn pending(&self) -> MutexGuard<'_, PendingResponses> {
+    fn responses(&self) -> MutexGuard<'_, Responses> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The progress of one response. Its body and its unsent chunks share it.
+struct Progress {
+    id: u64,
+    detector: Arc<StallDetector>,
+    _request: Arc<RequestGuard>,
+}
+
+impl Progress {
+    fn wait_for_chunks(&self, chunks: usize) {
+        let response = WaitingResponse { since: Instant::now(), chunks, body: None };
+        self.detector.responses().waiting.insert(self.id, response);
+    }
+
+    /// Resolves when all chunks are sent.
+    fn poll_sent(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut responses = self.detector.responses();
+        if let Some(response) = responses.waiting.get_mut(&self.id)
+            && response.chunks > 0
+        {
+            response.body = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        responses.waiting.remove(&self.id);
+        Poll::Ready(())
+    }
+
+    fn release_chunk(&self) {
+        let mut responses = self.detector.responses();
+        let Some(response) = responses.waiting.get_mut(&self.id) else { return };
+        response.since = Instant::now();
+        response.chunks -= 1;
+        if response.chunks == 0
+            && let Some(body) = response.body.take()
+        {
+            drop(responses);
+            body.wake();
+        }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        self.detector.responses().waiting.remove(&self.id);
+    }
+}
+
+/// A part of a frame. The connection drops it once it is sent.
+struct Chunk {
+    bytes: Bytes,
+    progress: Arc<Progress>,
+}
+
+impl AsRef<[u8]> for Chunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Chunk {
+    fn drop(&mut self) {
+        self.progress.release_chunk();
     }
 }
 
 /// A response body that reports its progress to a [`StallDetector`].
 pub(super) struct TrackedBody {
     body: Body,
-    /// The unsent remainder of the current frame.
+    /// The remainder of the current frame.
     rest: Bytes,
-    id: u64,
-    detector: Arc<StallDetector>,
-    _request: Arc<RequestGuard>,
+    progress: Arc<Progress>,
 }
 
 impl TrackedBody {
@@ -63,23 +145,13 @@ impl TrackedBody {
         request: Arc<RequestGuard>,
     ) -> Self {
         let id = {
-            let mut pending = detector.pending();
-            pending.next_id += 1;
-            let id = pending.next_id;
-            pending.since.insert(id, Instant::now());
-            id
+            let mut responses = detector.responses();
+            responses.next_id += 1;
+            responses.next_id
         };
-        Self { body, rest: Bytes::new(), id, detector, _request: request }
-    }
-
-    fn next_chunk(&mut self) -> Frame<Bytes> {
-        let chunk = self.rest.split_to(self.rest.len().min(MAX_CHUNK_BYTES));
-        self.emit(Frame::data(chunk))
-    }
-
-    fn emit(&self, frame: Frame<Bytes>) -> Frame<Bytes> {
-        self.detector.pending().since.insert(self.id, Instant::now());
-        frame
+        let progress = Arc::new(Progress { id, detector, _request: request });
+        progress.wait_for_chunks(0);
+        Self { body, rest: Bytes::new(), progress }
     }
 }
 
@@ -92,20 +164,28 @@ impl hyper::body::Body for TrackedBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = self.get_mut();
-        this.detector.pending().since.remove(&this.id);
-        if !this.rest.is_empty() {
-            return Poll::Ready(Some(Ok(this.next_chunk())));
-        }
-        let Some(frame) = ready!(Pin::new(&mut this.body).poll_frame(cx)?) else {
-            return Poll::Ready(None);
-        };
-        Poll::Ready(Some(Ok(match frame.into_data() {
-            Ok(data) => {
-                this.rest = data;
-                this.next_chunk()
+        while this.rest.is_empty() {
+            ready!(this.progress.poll_sent(cx));
+            let Some(mut frame) = ready!(Pin::new(&mut this.body).poll_frame(cx)?) else {
+                return Poll::Ready(None);
+            };
+            if let Some(trailers) = frame.trailers_mut() {
+                truncate_grpc_message(trailers);
             }
-            Err(trailers) => this.emit(trailers),
-        })))
+            match frame.into_data() {
+                Ok(data) => this.rest = data,
+                Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
+            }
+            this.progress.wait_for_chunks(this.rest.len().div_ceil(MAX_CHUNK_BYTES));
+        }
+
+        let bytes = this.rest.split_to(this.rest.len().min(MAX_CHUNK_BYTES));
+        if this.rest.is_empty() {
+            // An empty slice can still refer to the frame.
+            this.rest = Bytes::new();
+        }
+        let chunk = Chunk { bytes, progress: this.progress.clone() };
+        Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(chunk)))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -123,8 +203,35 @@ impl hyper::body::Body for TrackedBody {
     }
 }
 
-impl Drop for TrackedBody {
-    fn drop(&mut self) {
-        self.detector.pending().since.remove(&self.id);
+/// Shortens the gRPC error in a response's headers or trailers to [`MAX_GRPC_MESSAGE_BYTES`].
+pub(super) fn truncate_grpc_message(headers: &mut HeaderMap) {
+    let Some(value) = headers.get_mut(GRPC_MESSAGE) else { return };
+    let message = value.as_bytes();
+    if message.len() <= MAX_GRPC_MESSAGE_BYTES {
+        return;
+    }
+
+    let is_character_start = |index: &usize| {
+        let is_in_escape = message[index - 2..*index].contains(&b'%');
+        let continues_utf8 =
+            matches!(message[*index..], [b'%', b'8' | b'9' | b'A' | b'B' | b'a' | b'b', ..]);
+        !is_in_escape && !continues_utf8
+    };
+    let end = (2..=MAX_GRPC_MESSAGE_BYTES).rev().find(is_character_start).unwrap_or(0);
+    *value = HeaderValue::from_bytes(&message[..end]).expect("invariant: a prefix is valid too");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn truncates_a_grpc_error_between_characters() {
+        for (character, count) in [("x", 4096), ("%7F", 1365), ("%E2%82%AC", 455)] {
+            let mut headers = HeaderMap::new();
+            headers.insert(GRPC_MESSAGE, character.repeat(60_000).parse().unwrap());
+            truncate_grpc_message(&mut headers);
+            assert_eq!(headers[GRPC_MESSAGE], character.repeat(count));
+        }
     }
 }

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
-use super::body::{StallDetector, TrackedBody};
+use super::body::{StallDetector, TrackedBody, truncate_grpc_message};
 use super::executor::{Executor, InlineStreams};
 use super::input::{Backlog, LimitedReader};
 use super::queue::{AddressQueues, FairReader};
@@ -147,11 +147,13 @@ impl Connection {
 
                 request.extensions_mut().insert(peer);
                 request.extensions_mut().insert(in_request.clone());
-                let response = if request.headers().get_all(header::HOST).iter().nth(1).is_some() {
-                    (StatusCode::BAD_REQUEST, "multiple Host headers\n").into_response()
-                } else {
-                    router.oneshot(request).await?
-                };
+                let mut response =
+                    if request.headers().get_all(header::HOST).iter().nth(1).is_some() {
+                        (StatusCode::BAD_REQUEST, "multiple Host headers\n").into_response()
+                    } else {
+                        router.oneshot(request).await?
+                    };
+                truncate_grpc_message(response.headers_mut());
                 // A rejected client must not keep its slot by leaving the response unread.
                 if response.status().is_client_error()
                     || response.headers().contains_key("grpc-status")

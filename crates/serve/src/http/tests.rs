@@ -37,6 +37,7 @@ async fn start(build: impl FnOnce(HttpServer) -> HttpServer) -> TestServer {
     let endless = Arc::new(Semaphore::new(0));
     let dropped = endless.clone();
     let router = Router::new().route("/never", get(std::future::pending::<()>));
+    let router = router.route("/finite", get(async || finite_body()));
     let router = router.route("/endless", get(async move || endless_body(dropped))).route(
         "/who",
         get(|Extension(peer): Extension<Peer>| async move {
@@ -63,6 +64,11 @@ fn endless_body(dropped: Arc<Semaphore>) -> Body {
     Body::from_stream(futures::stream::unfold(DropGuard(dropped), async |guard| {
         Some((Ok::<_, Infallible>(vec![b'x'; 1 << 20]), guard))
     }))
+}
+
+/// Returns a body that exceeds HTTP/2's initial window by one byte.
+fn finite_body() -> Body {
+    Body::from_stream(futures::stream::iter([Ok::<_, Infallible>(vec![b'x'; 1 << 16])]))
 }
 
 /// Sends one request and returns the raw response.
@@ -262,6 +268,19 @@ async fn closes_connection_with_unread_response() {
     let dropped = running.endless.clone();
     let both = dropped.acquire_many(2);
     drop(timeout(LONG_TIMEOUT, both).await.expect("both responses are dropped").expect("open"));
+}
+
+#[tokio::test]
+async fn closes_connection_that_holds_back_the_end_of_a_response() {
+    let running = start(|server| server.unread_timeout(Duration::from_millis(100))).await;
+    let mut client = TcpStream::connect(running.addr).await.expect("connect");
+    client.write_all(PREFACE).await.expect("write");
+    client.write_all(b"\0\0\x0b\x01\x05\0\0\0\x01\x82\x86\x04\x07/finite").await.expect("write");
+
+    let mut received = Vec::new();
+    let closed = timeout(SHORT_TIMEOUT, client.read_to_end(&mut received)).await;
+    closed.expect("the server closes the connection").expect("read");
+    assert!(received.len() > 65_535, "only {} bytes", received.len());
 }
 
 #[tokio::test]

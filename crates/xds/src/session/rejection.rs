@@ -73,7 +73,7 @@ impl Bisection {
                 Vec::new()
             }
             [Some(_)] => {
-                let Blame { named, others } = Blame::new(resources, &error);
+                let ErrorMentions { named, others } = ErrorMentions::new(resources, &error);
                 self.retry(halves(others));
                 named
             }
@@ -130,12 +130,12 @@ impl Bisection {
 }
 
 /// The resources of a response, by whether its error names them.
-struct Blame {
+struct ErrorMentions {
     named: Vec<InvalidResource>,
     others: Vec<NamedResource>,
 }
 
-impl Blame {
+impl ErrorMentions {
     /// Envoy lists invalid clusters as `NAME: REASON, NAME: REASON`.
     fn new(resources: Vec<NamedResource>, error: &str) -> Self {
         let mut by_offset = Vec::new();
@@ -179,7 +179,7 @@ fn halves(mut resources: Vec<NamedResource>) -> Vec<Vec<NamedResource>> {
 
 /// Splits the resources of several meshes into groups, so that each has fewer meshes.
 fn separate_meshes(resources: Vec<NamedResource>, error: &str) -> Vec<Vec<NamedResource>> {
-    let Blame { named, mut others } = Blame::new(resources, error);
+    let ErrorMentions { named, mut others } = ErrorMentions::new(resources, error);
     if named.is_empty() {
         let meshes = meshes(&others);
         let middle = &meshes[meshes.len() / 2];

@@ -10,7 +10,8 @@ impl Planner<'_> {
     /// Registers the ingresses with the services that they expose to other zones.
     pub(super) fn register_ingresses(&mut self, connected: &ProxyTable, world: &World) {
         let ingresses = connected.ingresses().filter_map(|key| Some((key, connected.get(key)?)));
-        let ingresses = ingresses.filter(|(key, proxy)| !proxy.leaving && self.holds(key, proxy));
+        let ingresses =
+            ingresses.filter(|(key, proxy)| !proxy.is_leaving() && self.holds(key, proxy));
         let ingresses: Vec<_> = ingresses.map(|(_, ingress)| ingress).collect();
         if ingresses.is_empty() {
             return;

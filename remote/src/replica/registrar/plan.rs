@@ -150,7 +150,7 @@ pub(crate) fn plan(
         };
         match connected.get(key).filter(|proxy| covers(proxy)) {
             Some(proxy) if !planner.holds(key, proxy) => {}
-            Some(proxy) if proxy.leaving => {
+            Some(proxy) if proxy.is_leaving() => {
                 // If another replica registers the proxy afterwards, this one must not delete it again.
                 planner
                     .plan

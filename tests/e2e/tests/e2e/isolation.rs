@@ -343,6 +343,36 @@ async fn egress_skips_the_rest_of_a_mesh_until_its_invalid_services_are_correcte
 }
 
 #[tokio::test]
+async fn wait_fails_for_a_secret_that_the_egress_rejects() -> Result<()> {
+    let with_egress = format!("{MTLS_MESH}routing: {{zoneEgress: true}}");
+    let lab =
+        Lab::loopback(one_zone().egress("east").manifests(&[&with_egress, ALLOW_ALL])).await?;
+
+    let key = rcgen::KeyPair::generate()?;
+    let parameters = rcgen::CertificateParams::new(["client".to_owned()])?;
+    let certificate = parameters.self_signed(&key)?;
+    let secret = |pem: &str| {
+        let data = BASE64_STANDARD.encode(pem);
+        json!({"type": "Secret", "mesh": "default", "name": "client-key", "data": data}).to_string()
+    };
+    let verification = json!({
+        "mode": "SkipAll",
+        "clientCert": {"inlineString": certificate.pem()},
+        "clientKey": {"secret": "client-key"},
+    });
+    let service = json!({"type": "MeshExternalService", "mesh": "default", "name": "bank", "spec": {
+        "match": {"port": 80, "protocol": "tcp"},
+        "endpoints": [{"address": "192.0.2.1", "port": 443}],
+        "tls": {"enabled": true, "verification": verification},
+    }});
+    lab.apply(&format!("{}\n---\n{service}", secret(&key.serialize_pem()))).await?;
+
+    let unusable = secret(&key.serialize_pem().replace('\n', "\r"));
+    apply(&lab, &unusable, WAIT).fails(5, "Secret client-key").await?;
+    lab.finish()
+}
+
+#[tokio::test]
 async fn broken_mesh_holds_up_no_other() -> Result<()> {
     let with_egress = format!("{MTLS_MESH}routing: {{zoneEgress: true}}");
     let topology = one_zone()
@@ -465,6 +495,31 @@ async fn revocation_closes_open_connections() -> Result<()> {
     .await?;
     assert_closes(&lab, "partner", lab.cli("token revoke --file proxies/web.token").ok()).await?;
     apply(&lab, ALLOW_ALL, "--yes --wait").ok().await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn proxy_that_is_neither_admitted_nor_registered_closes_its_inbounds() -> Result<()> {
+    let lab = Lab::loopback(one_zone()).await?;
+    wait_status(&lab, "api", 200).await?;
+    let inbound = lab.endpoint("web", "api", port::INBOUND)?;
+
+    let restriction = "{tags: {kuma.io/service: api}}";
+    let mesh =
+        format!("{MTLS_MESH}constraints: {{dataplaneProxy: {{restrictions: [{restriction}]}}}}");
+    apply(&lab, &mesh, "--yes").ok().await?;
+    wait_finding(&lab, "its constraints exclude").await?;
+    lab.restart("remote").await?;
+    lab.wait_for_log("api-dp", "the mesh does not allow").await?;
+    inbound.connect().await?;
+
+    // The zone would do this after some minutes.
+    lab.cli_at("east", "delete dataplane api --yes").ok().await?;
+    wait_eq("whether the inbound listens", false, async || Ok(inbound.connect().await.is_ok()))
+        .await?;
+
+    lab.apply(MTLS_MESH).await?;
+    wait_status(&lab, "api", 200).await?;
     lab.finish()
 }
 

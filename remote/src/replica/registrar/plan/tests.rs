@@ -5,6 +5,7 @@ use higuma_model::testing::{dataplane, mesh, snapshot, zone_ingress};
 use higuma_model::{Loopback, Owner, vip};
 
 use super::*;
+use crate::replica::connected::Membership;
 use crate::replica::health::InboundHealth;
 use crate::replica::verified::VerifiedProxy;
 
@@ -256,7 +257,7 @@ fn removes_leaving_proxy_but_keeps_manual_dataplane() {
     let manual = dataplane("by-hand").tag("kuma.io/service", "db").inbound(81);
     fixture.resources.push(manual.resource(Owner::zone("east"), 5));
     fixture.step(40, "cp");
-    fixture.connected.get_mut(&key).unwrap().leaving = true;
+    fixture.connected.get_mut(&key).unwrap().membership = Membership::Leaving;
     fixture.step(41, "cp");
     let remaining = ["by-hand", "db.mesh", "default", "web.mesh"];
     assert_eq!(fixture.names(), remaining);
@@ -312,7 +313,7 @@ fn service_keeps_its_vip() {
 #[test]
 fn stream_cannot_modify_uncovered_dataplane() {
     let proxy_for = |service| dataplane("pay-1").tag("kuma.io/service", service).inbound(80);
-    for leaving in [false, true] {
+    for membership in [Membership::Member, Membership::Leaving] {
         let mut fixture = Fixture::new();
         let web = VerifiedProxy::for_test(proxy_for("web").document(), Some("web"));
         let key = web.key().clone();
@@ -323,10 +324,10 @@ fn stream_cannot_modify_uncovered_dataplane() {
         let pay = proxy_for("pay").resource(Owner::zone("east"), 99);
         fixture.resources.retain(|resource| resource.key != key);
         fixture.resources.push(pay.clone());
-        proxy.leaving = leaving;
+        proxy.membership = membership;
         fixture.connected.insert(key, proxy);
         fixture.step(2, "cp");
-        assert!(fixture.resources.contains(&pay), "leaving: {leaving}");
+        assert!(fixture.resources.contains(&pay), "{membership:?}");
     }
 }
 

@@ -66,6 +66,7 @@ pub(super) async fn check_validation(cluster: &Cluster) -> Result<()> {
             .await?
             .assert_stderr(error);
     }
+    check_nesting_limit(cluster).await?;
     cluster.sh("kubectl delete mesh default").exits(1).await?.assert_stderr("disable-mtls");
     let upgrade = "helm upgrade higuma deploy/chart -n kuma-system --reuse-values";
     let resize = format!("{upgrade} --set controlPlane.replicas=3");
@@ -76,6 +77,23 @@ pub(super) async fn check_validation(cluster: &Cluster) -> Result<()> {
     cluster
         .wait_for("kubectl -n kuma-system get meshtimeout orphan -o yaml", "absent does not exist")
         .await?;
+    Ok(())
+}
+
+/// The API server would store this object, and then fail every list of permissions.
+async fn check_nesting_limit(cluster: &Cluster) -> Result<()> {
+    let permission = json!({
+        "apiVersion": "kuma.io/v1alpha1",
+        "kind": "MeshTrafficPermission",
+        "metadata": {"name": "deep"},
+        "spec": {"x": "VALUE"},
+    });
+    let nested = format!("{}1{}", r#"{"a":"#.repeat(9996), "}".repeat(9996));
+    let permission = permission.to_string().replace(r#""VALUE""#, &nested);
+
+    let create =
+        "kubectl create --raw /apis/kuma.io/v1alpha1/namespaces/shop/meshtrafficpermissions -f -";
+    cluster.sh(create).stdin(&permission).exits(1).await?.assert_stderr("levels of nesting");
     Ok(())
 }
 

@@ -85,9 +85,14 @@ async fn check_label_change(cluster: &Cluster) -> Result<()> {
 /// A pod that is no longer a proxy would learn of no denial, so it must stop accepting calls until it is one again.
 async fn check_pod_that_leaves_and_returns(cluster: &Cluster) -> Result<()> {
     let label = "kubectl -n shop label pods -l app=api higuma.io/proxy";
+    let address = "kubectl -n shop get pods -l app=api -o jsonpath='{.items[0].status.podIP}'";
+    let address = cluster.run(address).await?;
+    let connect = format!("bash -c 'exec 3<>/dev/tcp/{}/8080'", address.trim());
+    cluster.on_node(&connect).await?;
+
     cluster.run(&format!("{label}-")).await?;
-    let logs = "kubectl -n shop logs -l app=api -c kuma-sidecar";
-    cluster.wait_for(logs, "closing its inbound listeners").await?;
+    let is_refused = format!("{connect} 2>&1 | grep refused");
+    eventually("the pod refuses connections", || cluster.on_node(&is_refused)).await?;
 
     cluster.run(&format!("{label}=sidecar")).await?;
     cluster.wait_for(&call("web", "api/?headers"), "kuma://role/client").await.map(drop)
