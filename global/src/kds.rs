@@ -5,20 +5,25 @@ mod scheduling;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use higuma_kds::{CERTIFICATE, CLIENT_ID, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, SILENCE_TIMEOUT};
+use higuma_kds::inbox::Zones as _;
+use higuma_kds::{
+    CERTIFICATE, CLIENT_ID, Hello, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, SILENCE_TIMEOUT,
+};
 use higuma_serve::axum::body::Body;
 use higuma_serve::axum::extract::{Request, State};
 use higuma_serve::axum::http::HeaderValue;
 use higuma_serve::axum::middleware::{self, Next};
 use higuma_serve::axum::response::Response;
-use higuma_serve::{ClientAuth, HttpServer, Transport};
+use higuma_serve::{ClientAuth, HttpServer, RequestGuard, Transport};
 use http_body_util::BodyExt as _;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 
 use crate::authn::{self, ZoneAuthenticator};
+use crate::zones::ZoneRegistry;
 
 /// Maximum concurrent HTTP/2 streams per connection. A zone uses two, plus one per other RPC.
 const MAX_STREAMS: u32 = 64;
@@ -63,6 +68,21 @@ async fn limit_calls(State(calls): State<Arc<Calls>>, request: Request, next: Ne
     Response::from_parts(parts, Body::new(body))
 }
 
+/// Disconnects a zone that is no longer admitted, even if it reads too slowly for its streams to notice.
+async fn require_admission(
+    State(zones): State<ZoneRegistry>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let metadata = MetadataMap::from_headers(request.headers().clone());
+    if let Ok(hello) = Hello::read(&metadata)
+        && let Some(guard) = request.extensions().get::<Arc<RequestGuard>>()
+    {
+        guard.require(move || zones.check_admitted(&hello, &zones.store.snapshot()).is_ok());
+    }
+    next.run(request).await
+}
+
 /// Serves KDS until `stop`. Open streams are closed by the token in `routes`.
 ///
 /// # Errors
@@ -70,12 +90,14 @@ async fn limit_calls(State(calls): State<Arc<Calls>>, request: Request, next: Ne
 pub(crate) async fn serve(
     listener: TcpListener,
     routes: Routes,
+    zones: ZoneRegistry,
     tls: Option<Transport>,
     authenticator: Option<ZoneAuthenticator>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let limit = middleware::from_fn_with_state(Arc::<Calls>::default(), limit_calls);
     let routes = scheduling::layer(routes.prepare().into_axum_router());
+    let routes = routes.layer(middleware::from_fn_with_state(zones, require_admission));
     let routes = authn::layer(routes.layer(limit), authenticator);
     let server = HttpServer::new(listener, routes)
         .http2()

@@ -133,7 +133,10 @@ fn serve_zones(
     let (zone_registry, routes) = spawn_zone_tasks(store, args.quotas(), metrics, tasks);
     let renewal = kubernetes::renewal(store.clone(), args.ca_dir.clone(), tls.clone());
     let routes = routes.prepare().into_axum_router().merge(renewal).into();
-    tasks.spawn("KDS", kds::serve(listener, routes, tls, args.zone_authenticator(), tasks.token()));
+    let authenticator = args.zone_authenticator();
+    let server =
+        kds::serve(listener, routes, zone_registry.clone(), tls, authenticator, tasks.token());
+    tasks.spawn("KDS", server);
     zone_registry
 }
 

@@ -99,8 +99,11 @@ pub(crate) fn parse_resume(text: &str) -> Option<Position> {
 }
 
 impl Hello {
-    /// Parses a zone's metadata. Errors name the invalid key and the expected format.
-    pub(crate) fn read(metadata: &MetadataMap) -> Result<Self, Status> {
+    /// Parses a zone's metadata.
+    ///
+    /// # Errors
+    /// Names the invalid key and the expected format.
+    pub fn read(metadata: &MetadataMap) -> Result<Self, Status> {
         let zone = text(metadata, CLIENT_ID).unwrap_or_default();
         let is_valid_char = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
         if zone.is_empty() || zone.len() > MAX_ZONE_BYTES || !zone.bytes().all(is_valid_char) {

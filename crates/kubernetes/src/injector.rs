@@ -128,6 +128,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
             .route("/validate", post(validate))
             .route("/labels", post(increment_generation))
             .route("/allowed-services", post(deny_service_names))
+            .route("/nesting", post(check_nesting))
             .route("/workload", post(check_workload))
             .layer(middleware::from_fn_with_state(limits::Limits::new(), limits::enforce))
             .route("/ready", get(async || "ready\n"))
@@ -243,6 +244,11 @@ async fn check_workload(review: Review) -> Review {
         Ok((Default::default(), warnings))
     })
     .await
+}
+
+/// Admits any object that can be parsed, which fails beyond 128 levels of nesting.
+async fn check_nesting(review: Review) -> Review {
+    respond(review, async |_, _| Ok(Default::default())).await
 }
 
 /// Marks the conditions of an object as outdated. The API server calls it when the labels change.

@@ -29,7 +29,7 @@ use crate::token::ISSUER_FIELD;
 use crate::{crd, manifest};
 use usage::Usage;
 
-/// Objects per page of a list. A page is in memory as text, at up to 3 MB for each of a tenant's objects.
+/// Objects per page of a list. A page is in memory as text, at up to 9 MB for each of a tenant's objects.
 const PAGE_SIZE: u32 = 25;
 /// Interval between attempts to fetch an object that its namespace had no room for.
 const OMITTED_INTERVAL: Duration = Duration::from_secs(1);
@@ -377,10 +377,10 @@ fn backoff() -> Backoff {
 }
 
 fn is_response(error: &watcher::Error) -> bool {
-    use watcher::Error::{InitialListFailed, WatchFailed, WatchStartFailed};
+    use watcher::Error::{InitialListFailed, WatchError, WatchFailed, WatchStartFailed};
 
     let (InitialListFailed(cause) | WatchStartFailed(cause) | WatchFailed(cause)) = error else {
-        return false;
+        return matches!(error, WatchError(_));
     };
     matches!(cause, kube::Error::Api(_) | kube::Error::SerdeError(_))
 }

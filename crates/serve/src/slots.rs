@@ -5,9 +5,10 @@
 //! too many connections are evictable, a new connection evicts one of the address that has the most.
 
 use std::collections::{BTreeMap, HashMap};
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
@@ -185,7 +186,11 @@ impl Slot {
     /// Starts a request, which lasts until the returned value is dropped.
     pub fn request(self: &Arc<Self>) -> Arc<RequestGuard> {
         self.state().requests += 1;
-        Arc::new(RequestGuard { slot: self.clone(), authenticated: AtomicBool::new(false) })
+        Arc::new(RequestGuard {
+            slot: self.clone(),
+            authenticated: AtomicBool::new(false),
+            authorization: OnceLock::new(),
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -208,15 +213,40 @@ impl Drop for Slot {
 pub struct RequestGuard {
     slot: Arc<Slot>,
     authenticated: AtomicBool,
+    authorization: OnceLock<Authorization>,
+}
+
+/// Returns whether a client may still receive its response.
+struct Authorization(Box<dyn Fn() -> bool + Send + Sync>);
+
+impl fmt::Debug for Authorization {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Authorization")
+    }
 }
 
 impl RequestGuard {
+    /// Closes the connection if `is_authorized` returns false while the response waits for the client to read. It is
+    /// called about once a second then. The response's body cannot notice a revocation, because it is not polled.
+    pub fn require(&self, is_authorized: impl Fn() -> bool + Send + Sync + 'static) {
+        self.authorization.get_or_init(|| Authorization(Box::new(is_authorized)));
+    }
+
+    pub(crate) fn is_authorized(&self) -> bool {
+        self.authorization.get().is_none_or(|authorization| authorization.0())
+    }
+
     /// Protects the connection from eviction during this request, if `client` is within its share.
     pub fn protect(&self, client: &Arc<str>) {
+        self.protect_in(None, client);
+    }
+
+    /// Like [`Self::protect`], for a client that may belong to a [group](Budget::try_acquire_in).
+    pub fn protect_in(&self, group: Option<&Arc<str>>, client: &Arc<str>) {
         let (slot, mut state) = (&self.slot, self.slot.state());
         state.authenticated += usize::from(!self.authenticated.swap(true, Ordering::Relaxed));
         if state.protection.is_none()
-            && let Some(permit) = slot.slots.protected.try_acquire(client, 1)
+            && let Some(permit) = slot.slots.protected.try_acquire_in(group, client, 1)
             && slot.slots.table().dequeue(slot.address, state.position).is_some()
         {
             state.protection = Some(permit);

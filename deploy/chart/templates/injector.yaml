@@ -77,6 +77,22 @@ webhooks:
     clientConfig: {service: {name: higuma-injector, namespace: {{ $namespace }}, path: /validate}}
     rules:
       - {apiGroups: [kuma.io], apiVersions: [v1alpha1], resources: [meshtrafficpermissions, trafficpermissions], operations: [CREATE, UPDATE]}
+  # The API server stores an object that is nested about 10,000 levels deep, but then fails every list of its kind and
+  # cannot delete it. So an object needs an injector unless a cheap test shows that it is shallow, even a permission.
+  - name: nesting.higuma.io
+    {{- template "higuma.webhook" }}
+    failurePolicy: Fail
+    clientConfig: {service: {name: higuma-injector, namespace: {{ $namespace }}, path: /nesting}}
+    rules: [{apiGroups: [kuma.io], apiVersions: [v1alpha1], resources: ["*/*"], operations: [CREATE, UPDATE]}]
+    namespaceSelector:
+      matchExpressions: [{key: kubernetes.io/metadata.name, operator: NotIn, values: [{{ $namespace }}]}]
+    matchConditions:
+      {{- /* CEL has no recursion, so the step to the children is repeated. It is quadratic in the length of a list. */}}
+      {{- $step := "(type(v) == map || type(v) == list) && (size(v) > 1000 || (type(v) == map ? v.map(k, v[k]) : v).exists(v, " }}
+      - name: is-deep-or-long
+        expression: >-
+          [request.?subResource.orValue("") == "" ? object : object.?status.orValue(0)]
+          .exists(v, {{ repeat 32 $step }}true{{ repeat 32 "))" }})
 {{- if eq .Values.controlPlane.mode "zone" }}
   # Only adds warnings.
   - name: workloads.higuma.io

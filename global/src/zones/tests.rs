@@ -86,7 +86,14 @@ impl Global {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let routes = higuma_kds::server(store.watch(), Arc::new(registry.clone()), stop.clone());
-        tasks.spawn(crate::kds::serve(listener, routes, None, None, stop.clone()));
+        tasks.spawn(crate::kds::serve(
+            listener,
+            routes,
+            registry.clone(),
+            None,
+            None,
+            stop.clone(),
+        ));
         tasks.spawn(run_insights(registry.clone(), stop));
         let api = Arc::new(Api {
             store: store.clone(),

@@ -150,7 +150,7 @@ impl Expiries {
         let permit = if is_registered {
             None
         } else {
-            self.rejections.try_acquire(&credential.expiry.name, 1)
+            self.rejections.try_acquire_in(Some(&key.mesh().into()), &credential.expiry.name, 1)
         };
         if is_registered || permit.is_some() {
             let credential = credential.clone();

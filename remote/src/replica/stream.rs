@@ -28,7 +28,7 @@ use tonic::Status;
 
 use crate::progress::skipped::{self, SkipList};
 use crate::replica::agents::Agent;
-use crate::replica::authn::{AuthnError, DataplaneAuth, RequestAuth};
+use crate::replica::authn::{AuthnError, DataplaneAuth, Principal, RequestAuth};
 use crate::replica::connected::{ConnectedProxy, ConnectionGuard, RegisterError};
 use crate::replica::credential::Credential;
 use crate::replica::fanout::{Interest, Mailbox, Work, interest};
@@ -173,6 +173,11 @@ impl ProxyStream {
         let connection = zone.connected.register(proxy, &claims).map_err(register_status)?;
         tracing::info!(proxy = %key, "proxy connected");
         inbound.connected(&key);
+        inbound.require({
+            let zone = zone.clone();
+            let verified = verified.clone();
+            move || is_authorized(&zone, verified.principal())
+        });
         let proxy = describe(node, key, &zone);
         let mut stream = Self {
             mailbox: zone.fanout.join(&proxy.key, connection.stream()),
@@ -566,6 +571,15 @@ impl Drop for ProxyStream {
         self.zone.agents.leave(&self.agent);
         tracing::info!(proxy = %self.proxy.key, "proxy disconnected");
     }
+}
+
+/// Returns false if [`ProxyStream::reauthenticate`] would close the stream.
+fn is_authorized(zone: &Zone, principal: &Principal) -> bool {
+    let snapshot = zone.store.snapshot();
+    let required = principal.credential().filter(|_| zone.auth == DataplaneAuth::Required);
+    let is_valid =
+        required.is_none_or(|credential| credential.check(zone.trust(&snapshot), now()).is_ok());
+    is_valid && principal.covers_stored(&snapshot)
 }
 
 /// Returns whether a proxy's earlier stream, at any replica, closed before its Envoy was listening.

@@ -8,6 +8,10 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 use envoy_types::pb::google::protobuf::{self, Struct, value::Kind};
 use futures::{StreamExt as _, stream};
 use higuma_serve::axum::body::Bytes;
+use http_body_util::BodyExt as _;
+use prost::Message as _;
+use tonic::client::GrpcService;
+use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use super::*;
@@ -39,14 +43,7 @@ pub(super) fn proxy(service: &str, number: u16) -> Value {
             {"port": 20_000 + number, "servicePort": 8080, "tags": {"kuma.io/service": service}}]}})
 }
 
-/// Opens an ADS stream and waits for its first response. `padding` is the size of an extra entry
-/// of node metadata, and of an extra resource name.
-pub(super) async fn open(
-    zone: &Zone,
-    token: &str,
-    document: &Value,
-    padding: [usize; 2],
-) -> Result<Streaming<DeltaDiscoveryResponse>, Status> {
+fn first_request(document: &Value, padding: [usize; 2]) -> DeltaDiscoveryRequest {
     let fields = [
         ("dataplane.resource", document.to_string()),
         ("higuma.instance", "a".to_owned()),
@@ -55,18 +52,32 @@ pub(super) async fn open(
     let fields = fields.map(|(key, text)| {
         (key.to_owned(), protobuf::Value { kind: Some(Kind::StringValue(text)) })
     });
-    let first = DeltaDiscoveryRequest {
+    DeltaDiscoveryRequest {
         node: Some(Node { metadata: Some(Struct { fields: fields.into() }), ..Node::default() }),
         type_url: "type.googleapis.com/envoy.config.cluster.v3.Cluster".to_owned(),
         resource_names_subscribe: vec!["*".to_owned(), "x".repeat(padding[1])],
         ..DeltaDiscoveryRequest::default()
-    };
-    let mut request = tonic::Request::new(stream::iter([first]).chain(stream::pending()));
-    request.metadata_mut().insert("authorization", token.parse().unwrap());
+    }
+}
+
+async fn connect(zone: &Zone) -> Channel {
     let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&zone.ca_pem));
     let endpoint = tonic::transport::Endpoint::from_shared(format!("https://{}", zone.address));
-    let channel = endpoint.unwrap().tls_config(tls).unwrap().connect().await.unwrap();
-    let mut client = AggregatedDiscoveryServiceClient::new(channel);
+    endpoint.unwrap().tls_config(tls).unwrap().connect().await.unwrap()
+}
+
+/// Opens an ADS stream and waits for its first response. `padding` is the size of an extra entry
+/// of node metadata, and of an extra resource name.
+pub(super) async fn open(
+    zone: &Zone,
+    token: &str,
+    document: &Value,
+    padding: [usize; 2],
+) -> Result<Streaming<DeltaDiscoveryResponse>, Status> {
+    let first = first_request(document, padding);
+    let mut request = tonic::Request::new(stream::iter([first]).chain(stream::pending()));
+    request.metadata_mut().insert("authorization", token.parse().unwrap());
+    let mut client = AggregatedDiscoveryServiceClient::new(connect(zone).await);
     let mut responses = client.delta_aggregated_resources(request).await?.into_inner();
     tokio::time::timeout(TIMEOUT, responses.message()).await.unwrap()?.unwrap();
     Ok(responses)
@@ -100,7 +111,66 @@ async fn ads_requests_are_limited_by_size_and_by_service() {
     let anonymous = open(&zone, "a.b.c", &web(), [4_000_000, 0]).await.unwrap_err();
     assert_eq!(anonymous.code(), Code::Unauthenticated, "it is not read: {anonymous}");
     let status = exhaust(&zone, [0, 3_000_000]).await;
-    assert!(status.message().contains("service/aaa has used its share of the memory"), "{status}");
+    assert!(status.message().contains("service/aaa or its mesh has used its share"), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tokens_of_one_mesh_leave_memory_for_another() {
+    let zone = zone(1 << 20).await;
+    let other = json!({"type": "Mesh", "name": "other"});
+    assert_eq!(zone.put("/meshes/other", &other).await.0, 201);
+
+    let padding = [0, 3_000_000];
+    let mut held = Vec::new();
+    for number in 1..30 {
+        let service = format!("s{number}");
+        let token = token(&zone, &service, "1h").await;
+        held.push(open(&zone, &token, &proxy(&service, number), padding).await);
+    }
+    assert!(held.last().unwrap().is_err(), "the mesh is at its limit");
+
+    let token = issue(&zone, "dataplane", json!({"mesh": "other", "validFor": "1h"})).await;
+    let mut web = proxy("web", 0);
+    web["mesh"] = "other".into();
+    open(&zone, &token, &web, padding).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revocation_ends_a_stream_that_waits_for_its_client() {
+    const ADS: &str =
+        "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
+
+    let zone = zone(1 << 20).await;
+    let stolen = token(&zone, "web", "1h").await;
+    let document = proxy("web", 0);
+
+    // The response repeats the unknown name, which exceeds the client's window.
+    let message = first_request(&document, [0, 3_900_000]).encode_to_vec();
+    let length = u32::try_from(message.len()).unwrap().to_be_bytes();
+    let frame = Bytes::from([&[0], &length[..], &message].concat());
+    let frames =
+        stream::iter([Ok::<_, Status>(http_body::Frame::data(frame))]).chain(stream::pending());
+    let body = tonic::body::Body::new(http_body_util::StreamBody::new(frames));
+    let request = higuma_serve::axum::http::Request::post(ADS).header("authorization", &stolen);
+
+    let mut channel = connect(&zone).await;
+    std::future::poll_fn(|cx| GrpcService::poll_ready(&mut channel, cx)).await.unwrap();
+    let mut response = GrpcService::call(&mut channel, request.body(body).unwrap()).await.unwrap();
+    assert!(response.frame().await.unwrap().unwrap().is_data());
+
+    let fresh = token(&zone, "web", "1h").await;
+    let request = json!({"instance": "b", "dataplane": document, "adminAddress": "127.0.0.1",
+        "adminPort": 9901, "controlPlanes": ["127.0.0.1:5678"]});
+    let bootstrap = async || zone.post_with(Some(&fresh), "/bootstrap", &request).await.0;
+    assert_eq!(bootstrap().await, 409);
+
+    let id = tokens::token_id(&stolen);
+    let url = format!("http://{}/tokens/dataplane/default/revocations/{id}", zone.rest);
+    assert_eq!(reqwest::Client::new().put(url).send().await.unwrap().status(), 200);
+    // After 30 s, the unread response would close the connection too.
+    poll_until("the name is free", Duration::from_secs(20), bootstrap, |status| *status == 200)
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

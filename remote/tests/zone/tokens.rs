@@ -23,7 +23,7 @@ impl Zone {
     }
 }
 
-fn token_id(token: &str) -> String {
+pub(super) fn token_id(token: &str) -> String {
     let claims = token.split('.').nth(1).unwrap();
     let claims = base64::Engine::decode(&base64::prelude::BASE64_URL_SAFE_NO_PAD, claims).unwrap();
     let claims: Value = serde_json::from_slice(&claims).unwrap();

@@ -26,6 +26,10 @@ pub(crate) async fn gui(args: &GuiArgs) -> Result<(), Failure> {
         link = local.server;
         token = Some(local.token);
     }
+    if link.scheme() == "http" && link.host_str() == Some("localhost") {
+        // A browser would first try `::1`, where any local user can listen.
+        link.set_host(Some("127.0.0.1")).expect("invariant: the address is a valid host");
+    }
     link.set_path("/gui/");
     let page = link.clone();
     if let Some(token) = token {

@@ -27,6 +27,8 @@ enum Fault {
     Outage,
     /// The connection is reset, and another cluster takes over the address.
     Replaced,
+    /// It ends without an error, as it does at an event that cannot be encoded.
+    Empty,
 }
 
 #[derive(Clone)]
@@ -65,6 +67,7 @@ async fn respond(State(server): State<Arc<Mutex<ApiServer>>>, uri: Uri) -> Respo
     server.watches.push(Instant::now());
     match server.fault {
         Fault::Forbidden => StatusCode::FORBIDDEN.into_response(),
+        Fault::Empty => StatusCode::OK.into_response(),
         Fault::Reset(lifetime) => reset_after(lifetime),
         Fault::Outage => {
             server.fails_next_request = true;
@@ -89,7 +92,7 @@ fn watcher_for(router: Router) -> Watcher {
     Watcher {
         usage: Default::default(),
         failures: Arc::default(),
-        client: with_lossy_utf8(Client::new(router, "default")),
+        client: with_lossy_utf8(api::with_watch_errors(Client::new(router, "default"))),
         placement: Arc::new(Placement::new(Role::Global, "mesh-system".to_owned(), &[])),
         cluster: watch::Sender::default(),
     }
@@ -120,7 +123,7 @@ async fn resumes_after_connection_reset() {
 
 #[tokio::test(start_paused = true)]
 async fn lists_again_if_resource_version_may_be_invalid() {
-    for fault in [Fault::Outage, Fault::Replaced] {
+    for fault in [Fault::Outage, Fault::Replaced, Fault::Empty] {
         let server = watch_under(fault).await;
 
         assert!(server.watches.len() > 1);

@@ -12,14 +12,17 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue};
-use hyper::body::{Bytes, Frame, SizeHint};
-use tokio::time::{Instant, sleep_until};
+use hyper::body::{Body as _, Bytes, Frame, SizeHint};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
-use crate::coarse_deadline;
 use crate::slots::RequestGuard;
 
 /// Maximum chunk size. Each chunk that the connection releases shows that the client is reading.
 const MAX_CHUNK_BYTES: usize = 64 << 10;
+
+/// Interval between checks of the responses that wait for their client.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum length of a gRPC error, in percent-encoded bytes. Errors can quote the request, and nothing tells when
 /// the connection has sent a header.
@@ -28,7 +31,10 @@ const GRPC_MESSAGE: &str = "grpc-message";
 
 /// Tracks how long each response on a connection has been waiting for the client to read.
 #[derive(Debug, Default)]
-pub(super) struct StallDetector(Mutex<Responses>);
+pub(super) struct StallDetector {
+    responses: Mutex<Responses>,
+    has_waiting: Notify,
+}
 
 #[derive(Debug, Default)]
 struct Responses {
@@ -45,24 +51,34 @@ struct WaitingResponse {
     chunks: usize,
     /// Woken when the last chunk is sent.
     body: Option<Waker>,
+    request: Arc<RequestGuard>,
 }
 
 impl StallDetector {
-    /// Completes when a response has made no progress for `timeout`.
-    pub(super) async fn stalled(&self, timeout: Duration) {
+    /// Completes with the reason when a response has made no progress for `timeout`, or waits for a client that is no
+    /// longer [authorized](RequestGuard::require).
+    pub(super) async fn failure(&self, timeout: Duration) -> &'static str {
         loop {
-            let oldest = self.responses().waiting.values().map(|response| response.since).min();
-            match oldest {
-                Some(since) if since.elapsed() >= timeout => return,
-                Some(since) => sleep_until(since + timeout).await,
-                // A response that stalls during this sleep is noticed before its own deadline.
-                None => sleep_until(coarse_deadline(timeout)).await,
+            if self.responses().waiting.is_empty() {
+                self.has_waiting.notified().await;
+            }
+            sleep(CHECK_INTERVAL.min(timeout)).await;
+
+            let mut requests = Vec::new();
+            for response in self.responses().waiting.values() {
+                if response.since.elapsed() >= timeout {
+                    return "client stopped reading the response";
+                }
+                requests.push(response.request.clone());
+            }
+            if !requests.iter().all(|request| request.is_authorized()) {
+                return "client is no longer authorized";
             }
         }
     }
 
     fn responses(&self) -> MutexGuard<'_, Responses> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.responses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -70,13 +86,19 @@ impl StallDetector {
 struct Progress {
     id: u64,
     detector: Arc<StallDetector>,
-    _request: Arc<RequestGuard>,
+    request: Arc<RequestGuard>,
 }
 
 impl Progress {
     fn wait_for_chunks(&self, chunks: usize) {
-        let response = WaitingResponse { since: Instant::now(), chunks, body: None };
+        let response = WaitingResponse {
+            since: Instant::now(),
+            chunks,
+            body: None,
+            request: self.request.clone(),
+        };
         self.detector.responses().waiting.insert(self.id, response);
+        self.detector.has_waiting.notify_one();
     }
 
     /// Resolves when all chunks are sent.
@@ -133,8 +155,10 @@ impl Drop for Chunk {
 /// A response body that reports its progress to a [`StallDetector`].
 pub(super) struct TrackedBody {
     body: Body,
-    /// The remainder of the current frame.
-    rest: Bytes,
+    /// The current frame, which can hold permits, until it is sent.
+    frame: Bytes,
+    /// The length of its part that the connection has taken.
+    taken: usize,
     progress: Arc<Progress>,
 }
 
@@ -149,9 +173,26 @@ impl TrackedBody {
             responses.next_id += 1;
             responses.next_id
         };
-        let progress = Arc::new(Progress { id, detector, _request: request });
+        let progress = Arc::new(Progress { id, detector, request });
         progress.wait_for_chunks(0);
-        Self { body, rest: Bytes::new(), progress }
+        Self { body, frame: Bytes::new(), taken: 0, progress }
+    }
+
+    fn remaining(&self) -> usize {
+        self.frame.len() - self.taken
+    }
+
+    fn next_chunk(&mut self) -> Bytes {
+        let range = self.taken..self.frame.len().min(self.taken + MAX_CHUNK_BYTES);
+        self.taken = range.end;
+
+        let bytes = if self.body.is_end_stream() {
+            self.frame.slice(range)
+        } else {
+            // A reset drops the body with its permits, while the connection keeps the chunk that it is writing.
+            Bytes::copy_from_slice(&self.frame[range])
+        };
+        Bytes::from_owner(Chunk { bytes, progress: self.progress.clone() })
     }
 }
 
@@ -164,8 +205,11 @@ impl hyper::body::Body for TrackedBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = self.get_mut();
-        while this.rest.is_empty() {
+        while this.remaining() == 0 {
             ready!(this.progress.poll_sent(cx));
+            this.frame = Bytes::new();
+            this.taken = 0;
+
             let Some(mut frame) = ready!(Pin::new(&mut this.body).poll_frame(cx)?) else {
                 return Poll::Ready(None);
             };
@@ -173,27 +217,21 @@ impl hyper::body::Body for TrackedBody {
                 truncate_grpc_message(trailers);
             }
             match frame.into_data() {
-                Ok(data) => this.rest = data,
+                Ok(data) => this.frame = data,
                 Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
             }
-            this.progress.wait_for_chunks(this.rest.len().div_ceil(MAX_CHUNK_BYTES));
+            this.progress.wait_for_chunks(this.frame.len().div_ceil(MAX_CHUNK_BYTES));
         }
-
-        let bytes = this.rest.split_to(this.rest.len().min(MAX_CHUNK_BYTES));
-        if this.rest.is_empty() {
-            // An empty slice can still refer to the frame.
-            this.rest = Bytes::new();
-        }
-        let chunk = Chunk { bytes, progress: this.progress.clone() };
-        Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(chunk)))))
+        Poll::Ready(Some(Ok(Frame::data(this.next_chunk()))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.rest.is_empty() && self.body.is_end_stream()
+        self.remaining() == 0 && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (rest, body) = (self.rest.len() as u64, self.body.size_hint());
+        let rest = self.remaining() as u64;
+        let body = self.body.size_hint();
         let mut hint = SizeHint::new();
         hint.set_lower(body.lower() + rest);
         if let Some(upper) = body.upper() {
@@ -223,7 +261,28 @@ pub(super) fn truncate_grpc_message(headers: &mut HeaderMap) {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
+
+    use http_body_util::BodyExt as _;
+
     use super::*;
+    use crate::Budget;
+    use crate::slots::Slots;
+
+    #[tokio::test]
+    async fn chunk_of_a_reset_stream_does_not_keep_its_frame() {
+        let budget = Budget::new(1);
+        let acquire = || budget.try_acquire(&"web".into(), 1);
+        let frame = acquire().unwrap().attach(vec![0; 1 << 20].into());
+        let body = Body::from_stream(futures::stream::iter([Ok::<_, Infallible>(frame)]));
+
+        let slot = Slots::new(1).acquire([10, 0, 0, 1].into()).unwrap();
+        let mut body = TrackedBody::new(body, Arc::default(), slot.request());
+        let _chunk = body.frame().await.unwrap().unwrap();
+        assert!(acquire().is_none());
+        drop(body);
+        assert!(acquire().is_some());
+    }
 
     #[test]
     fn truncates_a_grpc_error_between_characters() {

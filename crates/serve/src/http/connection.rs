@@ -177,7 +177,7 @@ impl Connection {
             result = streams.drive(connection.as_mut()) => {
                 return result.map_err(|error| anyhow::anyhow!(error));
             }
-            () = detector.stalled(limits.unread) => bail!("client stopped reading the response"),
+            reason = detector.failure(limits.unread) => bail!(reason),
             () = slot.idle_for(limits.idle) => {}
             () = stop.cancelled() => {}
         }

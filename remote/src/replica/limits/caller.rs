@@ -8,7 +8,7 @@ use higuma_rest::ApiError;
 use higuma_rest::expiry::{CredentialKind, Expiry};
 use higuma_serve::axum::http::StatusCode;
 use higuma_serve::axum::http::request::Parts;
-use higuma_serve::{Peer, Permit, http};
+use higuma_serve::{Budget, Peer, Permit, RequestGuard, http};
 use higuma_tokens::{DataplaneClaims, TokenError, TokenKind, VerifiedCredential, ZoneClaims};
 use tonic::Status;
 
@@ -184,8 +184,11 @@ impl Caller {
             _ => request.extensions.get().map_or_else(|| "unknown address".into(), Peer::network),
         };
         let Some(error) = problem.filter(|_| zone.auth == DataplaneAuth::Required) else {
-            http::authenticated(&request.extensions, &client);
-            return Ok(Self { client, credential, unauthenticated: None });
+            let caller = Self { client, credential, unauthenticated: None };
+            if let Some(request) = request.extensions.get::<Arc<RequestGuard>>() {
+                request.protect_in(caller.mesh().as_ref(), &caller.client);
+            }
+            return Ok(caller);
         };
         if !zone.start.is_open() {
             return Err(Denial::NotReady);
@@ -205,6 +208,17 @@ impl Caller {
 
         let name = self.client.strip_prefix("namespace/")?.into();
         Some(Account { owner, scope: QuotaScope::Namespace, name })
+    }
+
+    /// Returns the mesh of the client's token or certificate. Its administrators can create any number of clients.
+    fn mesh(&self) -> Option<Arc<str>> {
+        let claims = self.credential.as_ref()?.claims.as_ref()?;
+        Some(claims.mesh.as_str().into())
+    }
+
+    /// Takes `amount` units within the shares of the client and of its mesh.
+    pub(super) fn try_acquire(&self, budget: &Budget, amount: usize) -> Option<Permit> {
+        budget.try_acquire_in(self.mesh().as_ref(), &self.client, amount)
     }
 
     /// Returns who pays for the CPU time of the request.

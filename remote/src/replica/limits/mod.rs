@@ -37,6 +37,9 @@ const SMALL_BYTES: usize = 128 << 10;
 /// Bytes of request bodies, large ADS messages and unmatched subscriptions, for all clients.
 const MEMORY_BYTES: usize = 64 << 20;
 
+/// A mesh leaves an eighth of that memory, which fits the largest message of another.
+const MEMORY_RESERVE: usize = 8;
+
 /// A proxy uses one stream. Those that it has replaced stay open until it closes them or their connections time out.
 const STREAMS_PER_PROXY: usize = 8;
 
@@ -72,7 +75,7 @@ impl Limits {
             streams_by_proxy: Turns::new(STREAMS_PER_PROXY),
             arriving_by_client: Turns::new(ARRIVING_PER_CLIENT),
             arriving_by_group: Turns::new(ARRIVING_PER_GROUP),
-            memory: Budget::new(MEMORY_BYTES),
+            memory: Budget::with_group_reserve(MEMORY_BYTES, MEMORY_RESERVE),
             storage: storage::Ledger::default(),
             planners: planning::Planners::new(),
             throttle: throttle::Throttle::new(),
@@ -92,7 +95,7 @@ pub(crate) async fn charge(
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Too many requests", out_of_memory(&caller))
     };
     let acquire = |bytes: usize| {
-        let permit = zone.limits.memory.try_acquire(&caller.client, bytes.max(MIN_CHARGE));
+        let permit = caller.try_acquire(&zone.limits.memory, bytes.max(MIN_CHARGE));
         permit.ok_or_else(too_busy)
     };
 
@@ -122,5 +125,8 @@ pub(crate) async fn charge(
 }
 
 fn out_of_memory(caller: &Caller) -> String {
-    format!("{} has used its share of the memory for requests; retry later", caller.client)
+    format!(
+        "{} or its mesh has used its share of the memory for requests; retry later",
+        caller.client
+    )
 }

@@ -14,7 +14,7 @@ use envoy_types::pb::google::rpc;
 use higuma_model::{Document, Key, MAX_RESOURCE_BYTES};
 use higuma_serve::axum::body::{Body, Bytes};
 use higuma_serve::axum::http::request::Parts;
-use higuma_serve::{Permit, run_blocking};
+use higuma_serve::{Permit, RequestGuard, run_blocking};
 use higuma_xds::{MAX_NAMES, Session};
 use http_body_util::BodyExt as _;
 use prost::Message;
@@ -53,6 +53,7 @@ struct ArrivalTurn {
 pub(crate) struct Requests {
     zone: Arc<Zone>,
     caller: Caller,
+    request: Option<Arc<RequestGuard>>,
     body: Body,
     /// Received, but not yet part of `partial`.
     unread: Bytes,
@@ -74,7 +75,7 @@ impl Requests {
     pub(crate) async fn open(zone: Arc<Zone>, request: &Parts, body: Body) -> Result<Self, Status> {
         let caller = Caller::identify(&zone, request).await?;
         let acquire = || {
-            zone.limits.streams.try_acquire(&caller.client, 1).ok_or_else(|| {
+            caller.try_acquire(&zone.limits.streams, 1).ok_or_else(|| {
                 Status::resource_exhausted(format!(
                     "{} has used its share of this control plane's ADS streams; raise the control \
                      plane's limit of open files (`LimitNOFILE`, `ulimit -Hn`)",
@@ -86,6 +87,7 @@ impl Requests {
             _stream_permit: caller.denial().is_none().then(acquire).transpose()?,
             zone,
             caller,
+            request: request.extensions.get().cloned(),
             body,
             unread: Bytes::new(),
             partial: Vec::new(),
@@ -164,7 +166,7 @@ impl Requests {
         if let Some(denial) = self.caller.denial() {
             return Err(denial.into());
         }
-        let permit = self.zone.limits.memory.try_acquire(&self.caller.client, bytes);
+        let permit = self.caller.try_acquire(&self.zone.limits.memory, bytes);
         permit.map(Some).ok_or_else(|| Status::resource_exhausted(out_of_memory(&self.caller)))
     }
 
@@ -225,6 +227,13 @@ impl Requests {
 
     pub(crate) fn caller(&self) -> &Caller {
         &self.caller
+    }
+
+    /// See [`RequestGuard::require`].
+    pub(crate) fn require(&self, is_authorized: impl Fn() -> bool + Send + Sync + 'static) {
+        if let Some(request) = &self.request {
+            request.require(is_authorized);
+        }
     }
 
     /// Tracks the expiry of the proxy's credential until the stream ends.

@@ -93,7 +93,7 @@ async fn check_nesting_limit(cluster: &Cluster) -> Result<()> {
 
     let create =
         "kubectl create --raw /apis/kuma.io/v1alpha1/namespaces/shop/meshtrafficpermissions -f -";
-    cluster.sh(create).stdin(&permission).exits(1).await?.assert_stderr("levels of nesting");
+    cluster.sh(create).stdin(&permission).exits(1).await?.assert_stderr("nesting.higuma.io");
     Ok(())
 }
 
