@@ -105,6 +105,13 @@ impl Watcher {
         ))
     }
 
+    /// Returns whether pods or Services can change, although their watch has failed. A permission may then not
+    /// apply to a pod that it selects.
+    pub fn misses_workloads(&self) -> bool {
+        let has_failed = ["Pod", "Service"].iter().any(|kind| self.failures().contains_key(*kind));
+        has_failed && !self.cluster.borrow().is_stale
+    }
+
     /// Watches until `stop`. An outage is noted in `readiness`, and leaves the state as it was.
     pub async fn run(
         self,

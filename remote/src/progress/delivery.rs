@@ -46,6 +46,14 @@ impl Delivery {
             delivery.hold_back(MeshVersions::ALL);
         }
 
+        if zone.kubernetes.as_ref().is_some_and(|watcher| watcher.misses_workloads()) {
+            "the zone's watch of pods or Services has failed, so it may not know their labels"
+                .clone_into(&mut delivery.report.pending);
+            delivery.report.version = 0;
+            delivery.report.connected_version = 0;
+            delivery.hold_back(MeshVersions::ALL);
+        }
+
         let everywhere = Vec::from_iter(view.world.skipped());
         let everywhere = skipped::describe(&zone.role, &view.snapshot, &everywhere);
         let mut all = everywhere.listed;

@@ -215,6 +215,7 @@ impl ProxyStream {
             skipped: Arc::default(),
             out: VecDeque::new(),
         };
+        stream.charge_if_removed()?;
         stream.record_acks();
         stream.handle_request(&first)?;
         Ok(stream)
@@ -287,6 +288,7 @@ impl ProxyStream {
                     if !self.connection.is_current() {
                         run_blocking(|| pods::check_current(&self.zone, self.verified.principal()))?;
                     }
+                    self.charge_if_removed()?;
                     self.renew()?;
                     if self.proxy.rejected.retry(&self.session) {
                         self.mailbox.plan();
@@ -371,6 +373,14 @@ impl ProxyStream {
         {
             self.needs_plan = true;
         }
+    }
+
+    /// An error closes the stream.
+    fn charge_if_removed(&mut self) -> Result<(), Status> {
+        if self.registration == Registration::Removed || self.connection.is_leaving() {
+            self.inbound.charge_unstored(&self.verified)?;
+        }
+        Ok(())
     }
 
     fn is_active(&self) -> bool {

@@ -136,6 +136,40 @@ async fn tokens_of_one_mesh_leave_memory_for_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn leaving_proxies_are_charged_for_their_documents() {
+    let zone = zone(1 << 30).await;
+    let token = token(&zone, "aaa", "1h").await;
+
+    // Unknown names take most of the client's memory, so that a few documents take the rest.
+    let mut held = Vec::new();
+    for padding in [3_000_000, 150_000] {
+        while let Ok(stream) =
+            open(&zone, &token, &proxy("aaa", u16::try_from(held.len()).unwrap()), [0, padding])
+                .await
+        {
+            held.push(stream);
+        }
+    }
+
+    let services = Vec::from_iter((0..1000).map(|number| format!("service-{number:0>90}")));
+    let mut leaving = Vec::new();
+    for number in 1000..1020 {
+        let mut document = proxy("aaa", number);
+        document["networking"]["transparentProxying"] = json!({
+            "redirectPortInbound": 15006, "redirectPortOutbound": 15001, "reachableServices": services,
+        });
+        let leave = json!({"mesh": "default", "name": document["name"], "instance": "a"});
+        zone.post_with(Some(&token), "/leave", &leave).await;
+        leaving.push(zone.connect_with(Some(&token), "a", &document).await.unwrap());
+    }
+
+    let closed =
+        futures::future::select_all(leaving.iter_mut().map(|envoy| Box::pin(envoy.closed())));
+    let error = tokio::time::timeout(TIMEOUT, closed).await.unwrap().0.to_string();
+    assert!(error.contains("its share of the memory"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn revocation_ends_a_stream_that_waits_for_its_client() {
     const ADS: &str =
         "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";

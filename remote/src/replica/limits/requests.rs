@@ -25,6 +25,7 @@ use tonic::Status;
 
 use super::{Caller, MIN_CHARGE, SMALL_BYTES, STREAMS_PER_PROXY, out_of_memory};
 use crate::replica::ads::PREFIX_BYTES;
+use crate::replica::verified::VerifiedProxy;
 use crate::zone::Zone;
 
 /// gRPC's usual limit. A reconnecting proxy lists all its resources of a type in one message.
@@ -67,6 +68,8 @@ pub(crate) struct Requests {
     message_permit: Option<Permit>,
     subscription_permit: Option<Permit>,
     proxy_permit: Option<OwnedSemaphorePermit>,
+    /// Pays for the document of a proxy that is no longer stored.
+    document_permit: Option<Permit>,
     _stream_permit: Option<Permit>,
 }
 
@@ -97,6 +100,7 @@ impl Requests {
             message_permit: None,
             subscription_permit: None,
             proxy_permit: None,
+            document_permit: None,
         })
     }
 
@@ -223,6 +227,20 @@ impl Requests {
             "{client} has used its share of the zone's storage; make its Dataplanes smaller, or \
              raise --state-quota"
         )))
+    }
+
+    /// Charges for the document of a proxy that has left the mesh. Its stream keeps it, but no quota counts it.
+    pub(crate) fn charge_unstored(&mut self, proxy: &VerifiedProxy) -> Result<(), Status> {
+        if self.document_permit.is_some() {
+            return Ok(());
+        }
+
+        let bytes = super::storage::document_bytes(&proxy.document().unpack());
+        self.document_permit = self.caller.try_acquire(&self.zone.limits.memory, bytes);
+        if self.document_permit.is_none() {
+            return Err(Status::resource_exhausted(out_of_memory(&self.caller)));
+        }
+        Ok(())
     }
 
     pub(crate) fn caller(&self) -> &Caller {

@@ -46,6 +46,13 @@ impl Accounts {
     }
 }
 
+/// Returns the storage that a proxy with this document takes.
+pub(super) fn document_bytes(document: &Document) -> usize {
+    let spec = serde_json::to_vec(&document.spec).map_or(0, |json| json.len());
+    let labels = document.labels.iter().map(|(key, value)| key.len() + value.len());
+    spec + labels.sum::<usize>() + OVERHEAD_BYTES
+}
+
 impl Ledger {
     /// Charges `client` for `document`, or returns false if that exceeds its share of the quota.
     /// A proxy that is stored and does not grow is always accepted.
@@ -56,9 +63,7 @@ impl Ledger {
         (snapshot, quota): (&Snapshot, u64),
         now: Instant,
     ) -> bool {
-        let spec = serde_json::to_vec(&document.spec).map_or(0, |json| json.len());
-        let labels = document.labels.iter().map(|(key, value)| key.len() + value.len());
-        let bytes = spec + labels.sum::<usize>() + OVERHEAD_BYTES;
+        let bytes = document_bytes(document);
         let entry = (client.clone(), document.key());
         let stored = snapshot.get(&entry.1).map_or(0, |stored| stored.size() + OVERHEAD_BYTES);
 

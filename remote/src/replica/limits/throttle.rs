@@ -86,7 +86,8 @@ impl Throttle {
         paid_at()?;
 
         let turn = self.turns_in_debt.acquire(&payer.client).await;
-        if let Some(time) = paid_at() {
+        // Another client of the group may wake first, and run up a new debt.
+        while let Some(time) = paid_at() {
             tokio::time::sleep_until(time).await;
         }
         Some(turn)
@@ -136,6 +137,18 @@ mod tests {
         assert_eq!(start.elapsed(), Duration::ZERO);
         throttle.run(payer("another", "evil"), async {}).await;
         assert!(start.elapsed() > Duration::from_secs(3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_of_a_group_pay_for_one_request_after_the_other() {
+        let throttle = Throttle::new();
+        let start = Instant::now();
+        let spend = || throttle.charge(&"evil".into(), Instant::now(), Duration::from_secs(1));
+        spend();
+
+        let request = |client| throttle.run(payer(client, "evil"), async { spend() });
+        tokio::join!(request("a"), request("b"), request("c"));
+        assert!(start.elapsed() > Duration::from_secs(11), "{:?}", start.elapsed());
     }
 
     #[tokio::test]

@@ -139,6 +139,7 @@ pub(crate) fn plan(
     state: &mut PlannerState,
     context: &PlanContext<'_>,
 ) -> Plan {
+    charge_reports(&view.snapshot, connected, state, context.quotas);
     let changed = changed_proxies(view, connected, state, context.now);
     let snapshot = &Input::new(&view.snapshot);
     let mut planner = Planner { role, snapshot, context, state, plan: Plan::default() };
@@ -194,6 +195,24 @@ pub(crate) fn plan(
     let deadlines = planner.state.deadlines.values().chain(&planner.state.vip_deadline);
     planner.plan.wake_at = deadlines.chain(&expiry).min().copied();
     planner.plan
+}
+
+/// Charges each new health report like a write of its Dataplane. Applying it costs as much, even if it changes nothing.
+fn charge_reports(
+    snapshot: &Snapshot,
+    connected: &ProxyTable,
+    state: &PlannerState,
+    quotas: &Quotas,
+) {
+    let Some(LastInputs { connected: before, .. }) = &state.last_inputs else { return };
+    for key in connected.changed_since(before) {
+        if let Some(proxy) = connected.get(&key)
+            && let Some(stored) = snapshot.get(&key)
+            && before.get(&key).is_some_and(|earlier| earlier.report != proxy.report)
+        {
+            state.rates.charge_bytes(quotas, &proxy.verified, stored.size());
+        }
+    }
 }
 
 /// Returns the proxies whose inputs changed since the last plan, or whose deadline passed.

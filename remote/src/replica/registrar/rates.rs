@@ -21,8 +21,6 @@ impl ChangeRates {
 
     /// Charges the operations that store a proxy to its owner's `changes` quota.
     pub(super) fn charge(&self, quotas: &Quotas, proxy: &VerifiedProxy, operations: &[Operation]) {
-        let Some(payer) = Payer::of(proxy) else { return };
-
         let mut bytes = 0;
         for operation in operations {
             bytes += super::bytes(operation);
@@ -31,7 +29,11 @@ impl ChangeRates {
                     draft.labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
             }
         }
+        self.charge_bytes(quotas, proxy, bytes);
+    }
 
+    pub(super) fn charge_bytes(&self, quotas: &Quotas, proxy: &VerifiedProxy, bytes: usize) {
+        let Some(payer) = Payer::of(proxy) else { return };
         let changes_per_minute = quotas.changes_per_minute(payer.scope, &payer.name);
         self.0.charge(
             &payer.id(),

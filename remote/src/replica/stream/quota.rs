@@ -108,7 +108,7 @@ impl ProxyStream {
         if self.queued.is_none() && std::mem::take(&mut self.is_reduction_outdated) {
             self.request_plan();
         }
-        Ok(())
+        self.charge_if_removed()
     }
 
     /// Sends certificates, permissions and endpoints ahead of a plan that is slow or does not fit. Other owners decide
