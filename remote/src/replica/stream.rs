@@ -288,7 +288,10 @@ impl ProxyStream {
                     if !self.connection.is_current() {
                         run_blocking(|| pods::check_current(&self.zone, self.verified.principal()))?;
                     }
-                    self.charge_if_removed()?;
+                    // An owner that exceeds its rate of changes can keep a registration pending.
+                    if self.registration != Registration::Registered {
+                        self.inbound.charge_unstored(&self.verified)?;
+                    }
                     self.renew()?;
                     if self.proxy.rejected.retry(&self.session) {
                         self.mailbox.plan();
@@ -442,6 +445,7 @@ impl ProxyStream {
             return Ok(());
         }
         self.registration = Registration::Registered;
+        self.inbound.release_unstored();
         // A pod's identity changes with its Services and labels.
         self.verified = self.connection.verified().unwrap_or_else(|| self.verified.clone());
 

@@ -68,7 +68,7 @@ pub(crate) struct Requests {
     message_permit: Option<Permit>,
     subscription_permit: Option<Permit>,
     proxy_permit: Option<OwnedSemaphorePermit>,
-    /// Pays for the document of a proxy that is no longer stored.
+    /// Pays for the document of a proxy that is not stored.
     document_permit: Option<Permit>,
     _stream_permit: Option<Permit>,
 }
@@ -229,7 +229,7 @@ impl Requests {
         )))
     }
 
-    /// Charges for the document of a proxy that has left the mesh. Its stream keeps it, but no quota counts it.
+    /// Charges for the document of a proxy that is not stored. Its stream keeps it, but no quota counts it.
     pub(crate) fn charge_unstored(&mut self, proxy: &VerifiedProxy) -> Result<(), Status> {
         if self.document_permit.is_some() {
             return Ok(());
@@ -241,6 +241,10 @@ impl Requests {
             return Err(Status::resource_exhausted(out_of_memory(&self.caller)));
         }
         Ok(())
+    }
+
+    pub(crate) fn release_unstored(&mut self) {
+        self.document_permit = None;
     }
 
     pub(crate) fn caller(&self) -> &Caller {
