@@ -1,22 +1,17 @@
 //! Untyped access to the API server. Callers keep only the fields that they need.
 
-use std::future::ready;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use higuma_model::{Document, Kind};
-use higuma_serve::axum::body::Body;
 use kube::api::{Api, ApiResource, DynamicObject};
 use kube::client::retry::RetryPolicy;
-use kube::core::DynamicResourceScope;
-use kube::{Client, Config, Resource};
+use kube::{Client, Config, Resource as _};
 use serde_json::{Value, json};
-use tokio::time::Instant;
 use tower::BoxError;
 use tower::retry::Retry;
 
-use crate::lenient::{Lenient, with_lossy_utf8};
+use crate::collection::Collection;
 
 /// Kuma's API group and version.
 pub(crate) const GROUP: &str = "kuma.io";
@@ -55,36 +50,33 @@ impl Type {
         &self.0.kind
     }
 
-    /// Returns the API for one namespace, or for the whole cluster if `namespace` is empty.
+    /// Returns the URL path of the objects in one namespace, or in the whole cluster if `namespace` is empty.
+    pub(crate) fn path(&self, namespace: &str) -> String {
+        DynamicObject::url_path(&self.0, Some(namespace).filter(|name| !name.is_empty()))
+    }
+
+    /// Returns the API for one namespace, or for the whole cluster if `namespace` is empty. To read objects that a
+    /// tenant can write, use a [`Collection`].
     pub(crate) fn api(&self, client: &Client, namespace: &str) -> Api<DynamicObject> {
-        self.api_as(client, namespace)
-    }
-
-    /// Like [`api`](Self::api), for objects that a tenant can write.
-    pub(crate) fn lenient_api(&self, client: &Client, namespace: &str) -> Api<Lenient> {
-        self.api_as(client, namespace)
-    }
-
-    fn api_as<T>(&self, client: &Client, namespace: &str) -> Api<T>
-    where
-        T: Resource<DynamicType = ApiResource, Scope = DynamicResourceScope>,
-    {
         match namespace {
             "" => Api::all_with(client.clone(), &self.0),
             _ => Api::namespaced_with(client.clone(), namespace, &self.0),
         }
     }
 
-    /// Returns an object as JSON, or `None` if it does not exist.
+    /// Returns an object as JSON, or `None` if it does not exist. Of a kind that is read as
+    /// [protobuf](crate::protobuf), it has only some fields.
     pub(crate) async fn get(
         &self,
         client: &Client,
         namespace: &str,
         name: &str,
     ) -> anyhow::Result<Option<Value>> {
-        let object = self.lenient_api(client, namespace).get_opt(name).await;
-        let object = object.with_context(|| format!("failed to get {} {name}", self.kind()))?;
-        Ok(object.map(Lenient::into_object).map(serde_json::to_value).transpose()?)
+        match Collection::new(client, self.clone(), namespace).get(name).await {
+            Ok(object) => Ok(Some(serde_json::to_value(object)?)),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error).context(format!("failed to get {} {name}", self.kind())),
+        }
     }
 }
 
@@ -97,7 +89,7 @@ pub(crate) async fn client() -> anyhow::Result<Client> {
     let mut config = Config::infer().await.context("no Kubernetes credentials: run in a pod")?;
     config.default_retry = false;
     let client = Client::try_from(config).context("invalid Kubernetes credentials")?;
-    Ok(with_lossy_utf8(with_watch_errors(with_brief_retries(client)?)))
+    with_brief_retries(client)
 }
 
 /// Retries requests that the API server has no capacity for. kube's default would hide an error for several minutes.
@@ -112,48 +104,6 @@ fn with_brief_retries(client: Client) -> anyhow::Result<Client> {
         async move { client.send(request).await.map_err(BoxError::from) }
     });
     Ok(Client::new(Retry::new(policy, send), namespace))
-}
-
-/// Adds an error event to a watch that ends at once without any event.
-///
-/// The API server ends a watch silently at an object that it cannot encode as JSON, which any tenant can create. kube
-/// would resume before that event forever, whereas an error makes it list again.
-pub(crate) fn with_watch_errors(client: Client) -> Client {
-    const MIN_LIFETIME: Duration = Duration::from_secs(10);
-
-    let namespace = client.default_namespace().to_owned();
-    let send = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-        let client = client.clone();
-        let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
-        async move {
-            let (parts, body) = client.send(request).await?.into_parts();
-            if !is_watch || !parts.status.is_success() {
-                return Ok::<_, kube::Error>(http::Response::from_parts(parts, Body::new(body)));
-            }
-
-            let started = Instant::now();
-            let events = stream::once(async move {
-                let mut chunks = Body::new(body)
-                    .into_data_stream()
-                    .try_filter(|chunk| ready(!chunk.is_empty()))
-                    .fuse();
-                let mut first = chunks.next().await;
-                if first.is_none() && started.elapsed() < MIN_LIFETIME {
-                    first = Some(Ok(expired_event().into()));
-                }
-                stream::iter(first).chain(chunks)
-            });
-            Ok(http::Response::from_parts(parts, Body::from_stream(events.flatten())))
-        }
-    });
-    Client::new(send, namespace)
-}
-
-/// Returns the line by which a watch says that it cannot be resumed.
-fn expired_event() -> String {
-    let message = "the API server ended the watch without an event, probably at an object that it cannot encode";
-    let status = json!({"status": "Failure", "reason": "Expired", "code": 410, "message": message});
-    format!("{}\n", json!({"type": "ERROR", "object": status}))
 }
 
 /// Returns the elements of an array, or none for any other value.

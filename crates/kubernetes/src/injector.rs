@@ -14,7 +14,9 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 use higuma_model::{ClusterName, DEFAULT_QUOTA_BYTES, Kind, Principal, QuotaSetting, Quotas, Role};
+use higuma_serve::axum::body::Bytes;
 use higuma_serve::axum::extract::{DefaultBodyLimit, State};
+use higuma_serve::axum::http::StatusCode;
 use higuma_serve::axum::routing::{get, post};
 use higuma_serve::axum::{Router, middleware};
 use higuma_serve::{ClientAuth, HttpServer, Json, Tasks, Transport, flags, listen};
@@ -23,6 +25,7 @@ use json_patch::{AddOperation, PatchOperation};
 use kube::Client;
 use kube::api::DynamicObject;
 use kube::core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -247,8 +250,33 @@ async fn check_workload(review: Review) -> Review {
 }
 
 /// Admits any object that can be parsed, which fails beyond 128 levels of nesting.
-async fn check_nesting(review: Review) -> Review {
-    respond(review, async |_, _| Ok(Default::default())).await
+async fn check_nesting(body: Bytes) -> Result<Json<Value>, StatusCode> {
+    /// The rest of a review is skipped, at any depth.
+    #[derive(Deserialize)]
+    struct Envelope {
+        request: RequestId,
+    }
+
+    #[derive(Deserialize)]
+    struct RequestId {
+        uid: String,
+    }
+
+    let Envelope { request } =
+        serde_json::from_slice(&body).map_err(|_| StatusCode::BAD_REQUEST)?;
+    let response = match serde_json::from_slice::<Value>(&body) {
+        Ok(_) => json!({"uid": request.uid, "allowed": true}),
+        Err(error) => {
+            let message = format!(
+                "the object must be valid JSON with fewer than 128 levels of nesting, in spec, status and \
+                 metadata.managedFields; this limit cannot be raised: {error}"
+            );
+            json!({"uid": request.uid, "allowed": false, "status": {"message": message}})
+        }
+    };
+    Ok(Json(
+        json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response}),
+    ))
 }
 
 /// Marks the conditions of an object as outdated. The API server calls it when the labels change.

@@ -1,17 +1,12 @@
-//! Lenient decoding of the objects that tenants write.
+//! Lenient decoding of the objects that tenants write, from JSON.
 //!
 //! The API server stores JSON that serde_json rejects: it allows 10,000 levels of nesting, and does not
 //! normalize `managedFields`. One such object would fail every list and watch of its type, in all namespaces.
 
-use std::borrow::Cow;
 use std::cell::Cell;
 use std::fmt;
 
-use futures::TryStreamExt as _;
-use higuma_serve::axum::body::Body;
-use kube::api::{ApiResource, DynamicObject, ObjectMeta, TypeMeta};
-use kube::core::DynamicResourceScope;
-use kube::{Client, Resource};
+use kube::api::{DynamicObject, ObjectMeta, TypeMeta};
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
@@ -29,21 +24,11 @@ pub(crate) const TOO_LARGE: &str = "too many values";
 /// An object without its `managedFields`, and without what is nested too deeply or is [`TOO_LARGE`].
 #[derive(Debug, Clone)]
 pub(crate) struct Lenient {
-    /// Only the resource version, which a watch needs.
-    metadata: ObjectMeta,
     /// A parsed object can take sixty times as much memory, which is too much for a whole page of a list.
     json: String,
 }
 
 impl Lenient {
-    pub(crate) fn new(object: &DynamicObject) -> Self {
-        let resource_version = object.metadata.resource_version.clone();
-        Self {
-            metadata: ObjectMeta { resource_version, ..ObjectMeta::default() },
-            json: serde_json::to_string(object).expect("invariant: all keys are strings"),
-        }
-    }
-
     pub(crate) fn into_object(self) -> DynamicObject {
         let mut parser = serde_json::Deserializer::from_str(&self.json);
         read_object(&mut parser).expect("invariant: it is a serialized object")
@@ -52,7 +37,8 @@ impl Lenient {
 
 impl<'de> Deserialize<'de> for Lenient {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(Self::new(&read_object(deserializer)?))
+        let object = read_object(deserializer)?;
+        Ok(Self { json: serde_json::to_string(&object).expect("invariant: all keys are strings") })
     }
 }
 
@@ -73,35 +59,6 @@ fn read_object<'de, D: Deserializer<'de>>(deserializer: D) -> Result<DynamicObje
         _ => None,
     };
     Ok(DynamicObject { types, metadata, data: fields.into() })
-}
-
-impl Resource for Lenient {
-    type DynamicType = ApiResource;
-    type Scope = DynamicResourceScope;
-
-    fn kind(of: &ApiResource) -> Cow<'_, str> {
-        DynamicObject::kind(of)
-    }
-
-    fn group(of: &ApiResource) -> Cow<'_, str> {
-        DynamicObject::group(of)
-    }
-
-    fn version(of: &ApiResource) -> Cow<'_, str> {
-        DynamicObject::version(of)
-    }
-
-    fn plural(of: &ApiResource) -> Cow<'_, str> {
-        DynamicObject::plural(of)
-    }
-
-    fn meta(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-
-    fn meta_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
-    }
 }
 
 /// A position in an object. serde_json skips an ignored value without recursion or conversion.
@@ -226,38 +183,6 @@ impl<'de> Visitor<'de> for Pruned<'_> {
         }
         // Collecting allocates no more than the entries need.
         Ok(Map::from_iter(entries).into())
-    }
-}
-
-/// Returns a client that replaces invalid UTF-8 in its responses with U+FFFD.
-pub(crate) fn with_lossy_utf8(client: Client) -> Client {
-    let namespace = client.default_namespace().to_owned();
-    let send = move |request| {
-        let client = client.clone();
-        async move {
-            let response = client.send(request).await?;
-            Ok::<_, kube::Error>(response.map(|body| {
-                let mut decoder = LossyDecoder::default();
-                let chunks = Body::new(body).into_data_stream();
-                Body::from_stream(chunks.map_ok(move |chunk| decoder.decode(&chunk)))
-            }))
-        }
-    };
-    Client::new(tower::service_fn(send), namespace)
-}
-
-#[derive(Default)]
-struct LossyDecoder {
-    /// The end of the previous chunk, which may be the start of a character.
-    pending: Vec<u8>,
-}
-
-impl LossyDecoder {
-    fn decode(&mut self, chunk: &[u8]) -> String {
-        let mut bytes = [&self.pending, chunk].concat();
-        let incomplete = bytes.utf8_chunks().last().map_or(0, |last| last.invalid().len());
-        self.pending = bytes.split_off(bytes.len() - incomplete);
-        String::from_utf8_lossy(&bytes).into_owned()
     }
 }
 

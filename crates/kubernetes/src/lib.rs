@@ -11,6 +11,7 @@
 mod api;
 mod chart;
 mod cluster;
+mod collection;
 mod crd;
 mod dataplane;
 mod desired;
@@ -20,6 +21,7 @@ mod lenient;
 pub mod manifest;
 mod objects;
 mod placement;
+mod protobuf;
 mod rollout;
 mod status;
 #[cfg(test)]

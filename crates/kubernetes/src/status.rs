@@ -8,12 +8,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use higuma_model::{Backoff, Key, Timestamp, rfc3339};
 use imbl::OrdMap;
 use kube::Client;
-use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 use crate::api::{Type, items};
+use crate::collection::Collection;
 use crate::desired::Source;
 use crate::import::{Applied, Target};
 use crate::objects::Manifest;
@@ -243,10 +243,8 @@ async fn patch(
     let (kind, (namespace, name), _) = source;
     // The UID is a precondition: a new object of the same name must not get this status.
     let body = json!({"metadata": {"uid": manifest.uid}, "status": {"conditions": conditions}});
-    let api = Type::of(*kind).lenient_api(client, namespace);
-    let params = PatchParams::default();
-    tokio::time::timeout(REQUEST_TIMEOUT, api.patch_status(name, &params, &Patch::Merge(body)))
-        .await??;
+    let collection = Collection::new(client, Type::of(*kind), namespace);
+    tokio::time::timeout(REQUEST_TIMEOUT, collection.patch_status(name, body)).await??;
     Ok(())
 }
 

@@ -47,7 +47,7 @@ impl Delivery {
         }
 
         if zone.kubernetes.as_ref().is_some_and(|watcher| watcher.misses_workloads()) {
-            "the zone's watch of pods or Services has failed, so it may not know their labels"
+            "the zone's watch of pods or Services has failed or is behind, so it may not know their labels"
                 .clone_into(&mut delivery.report.pending);
             delivery.report.version = 0;
             delivery.report.connected_version = 0;

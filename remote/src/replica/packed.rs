@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use higuma_model::{Document, Labels};
+use higuma_model::{Document, Labels, count_values};
 use miniz_oxide::deflate::compress_to_vec;
 use miniz_oxide::inflate::decompress_to_vec;
 use serde_json::{Map, Value};
@@ -10,18 +10,24 @@ use serde_json::{Map, Value};
 /// The fastest compression level, which suffices for repetitive lists of outbounds.
 const LEVEL: u8 = 1;
 
+/// Copying this much text takes about as long as validating one value.
+const BYTES_PER_VALUE: usize = 256;
+
 /// A document with its spec as compressed JSON. 100 outbounds take less than 1 kB.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct PackedDocument {
     /// The document without its spec.
     envelope: Document,
     spec: Arc<[u8]>,
+    weight: usize,
 }
 
 impl From<Document> for PackedDocument {
     fn from(mut document: Document) -> Self {
-        let spec = Value::Object(std::mem::take(&mut document.spec)).to_string();
-        Self { envelope: document, spec: compress_to_vec(spec.as_bytes(), LEVEL).into() }
+        let spec = Value::Object(std::mem::take(&mut document.spec));
+        let json = spec.to_string();
+        let weight = count_values(&spec) + document.labels.len() + json.len() / BYTES_PER_VALUE;
+        Self { envelope: document, spec: compress_to_vec(json.as_bytes(), LEVEL).into(), weight }
     }
 }
 
@@ -32,6 +38,11 @@ impl PackedDocument {
 
     pub(crate) fn name(&self) -> &str {
         &self.envelope.name
+    }
+
+    /// Estimates the work of validating the document, in JSON values. An ordinary pod has fewer than 100.
+    pub(crate) fn weight(&self) -> usize {
+        self.weight
     }
 
     pub(crate) fn unpack(&self) -> Document {

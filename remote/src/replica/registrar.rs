@@ -45,6 +45,9 @@ pub(crate) async fn run(zone: Arc<Zone>) -> anyhow::Result<()> {
     let mut leadership = LeadershipWatch::new(&zone);
     let (mut state, mut departed) = (PlannerState::default(), DepartedProxies::default());
     loop {
+        // While proxies wait for their turn, nothing below has to wait.
+        tokio::task::yield_now().await;
+
         if leadership.has_changed() {
             state.invalidate();
         }

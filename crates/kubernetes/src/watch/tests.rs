@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Mutex;
 
-use futures::stream;
+use futures::{StreamExt as _, stream};
 use higuma_serve::Json;
 use higuma_serve::axum::Router;
 use higuma_serve::axum::body::Body;
@@ -11,9 +11,10 @@ use higuma_serve::axum::extract::State;
 use higuma_serve::axum::response::{IntoResponse as _, Response};
 use http::{StatusCode, Uri};
 use serde_json::json;
+use tokio::time::Instant;
 
+use super::mirror::STABLE_AFTER;
 use super::*;
-use crate::lenient::with_lossy_utf8;
 
 const RUN_TIME: Duration = Duration::from_secs(100);
 
@@ -91,11 +92,16 @@ fn reset_after(lifetime: Duration) -> Response {
 fn watcher_for(router: Router) -> Watcher {
     Watcher {
         usage: Default::default(),
-        failures: Arc::default(),
-        client: with_lossy_utf8(api::with_watch_errors(Client::new(router, "default"))),
+        lags: Arc::default(),
+        client: Client::new(router, "default"),
         placement: Arc::new(Placement::new(Role::Global, "mesh-system".to_owned(), &[])),
         cluster: watch::Sender::default(),
     }
+}
+
+fn watch_namespaces(watcher: &Watcher) -> impl Future<Output = Infallible> {
+    let namespaces = Collection::new(&watcher.client, Type::core("Namespace"), "");
+    Mirror::new(watcher, namespaces, |cluster| &mut cluster.namespaces).run()
 }
 
 /// Watches namespaces for [`RUN_TIME`], and returns what the server saw.
@@ -106,8 +112,7 @@ async fn watch_under(fault: Fault) -> ApiServer {
     let router: Router = Router::new().fallback(respond).with_state(Arc::clone(&server));
     let watcher = watcher_for(router);
 
-    let config = watcher::Config::default();
-    let watch = watcher.watch(Type::core("Namespace"), "", config, |state| &mut state.namespaces);
+    let watch = watch_namespaces(&watcher);
     tokio::time::timeout(RUN_TIME, watch).await.unwrap_err();
 
     server.lock().unwrap().clone()
@@ -152,7 +157,7 @@ async fn reports_a_kind_that_cannot_be_listed_until_it_can() {
     let status = Arc::new(Mutex::new(StatusCode::INTERNAL_SERVER_ERROR));
     let respond = async |State(status): State<Arc<Mutex<StatusCode>>>, uri: Uri| {
         if uri.query().is_some_and(|query| query.contains("watch=true")) {
-            std::future::pending::<()>().await;
+            return Response::new(Body::from_stream(stream::pending::<io::Result<String>>()));
         }
         let status = *status.lock().unwrap();
         let list = json!({"metadata": {"uid": "1", "resourceVersion": "7"}, "items": []});
@@ -160,12 +165,11 @@ async fn reports_a_kind_that_cannot_be_listed_until_it_can() {
     };
     let watcher = watcher_for(Router::new().fallback(respond).with_state(status.clone()));
 
-    let config = watcher::Config::default();
-    let watch = watcher.watch(Type::core("Namespace"), "", config, |state| &mut state.namespaces);
+    let watch = watch_namespaces(&watcher);
     tokio::pin!(watch);
     for (code, is_reported) in [(500, true), (404, false), (500, true), (200, false)] {
         *status.lock().unwrap() = StatusCode::from_u16(code).unwrap();
-        tokio::time::timeout(2 * REPORT_AFTER, &mut watch).await.unwrap_err();
+        tokio::time::timeout(Duration::from_secs(20), &mut watch).await.unwrap_err();
         assert_eq!(watcher.problem().is_some(), is_reported, "{code}");
     }
 }
@@ -197,11 +201,92 @@ async fn unusual_json_fails_no_list_or_watch() {
     };
     let watcher = watcher_for(Router::new().fallback(respond));
 
-    let config = watcher::Config::default();
-    let watch = watcher.watch(Type::core("Namespace"), "", config, |state| &mut state.namespaces);
+    let watch = watch_namespaces(&watcher);
     tokio::time::timeout(Duration::from_secs(5), watch).await.unwrap_err();
 
     for name in ["listed", "wätched"] {
         assert!(watcher.cluster.borrow().namespaces.get("", name).is_some(), "{name}");
+    }
+}
+
+/// Watches pods for half a minute, of which ten change each second. The watch sends one change at each `interval`.
+async fn watch_busy_pods(interval: Duration) -> Watcher {
+    let started = Instant::now();
+    let respond = move |uri: Uri| async move {
+        if !uri.query().is_some_and(|query| query.contains("watch=true")) {
+            let version = (started.elapsed().as_millis() / 100).to_string();
+            let list = json!({"metadata": {"uid": "1", "resourceVersion": version}, "items": []});
+            return Json(list).into_response();
+        }
+
+        let events = stream::iter(1_u32..).then(move |version| async move {
+            tokio::time::sleep_until(started + interval * version).await;
+            let metadata = json!({"name": "busy", "resourceVersion": version.to_string()});
+            let event = json!({"type": "MODIFIED", "object": {"metadata": metadata}});
+            io::Result::Ok(format!("{event}\n"))
+        });
+        Response::new(Body::from_stream(events))
+    };
+    let watcher = watcher_for(Router::new().fallback(respond));
+
+    let pods = Collection::new(&watcher.client, Type::core("Pod"), "");
+    let watch = Mirror::new(&watcher, pods, |cluster| &mut cluster.pods).run();
+    tokio::time::timeout(Duration::from_secs(30), watch).await.unwrap_err();
+    watcher
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_watch_is_reported_only_if_it_falls_behind() {
+    let current = watch_busy_pods(Duration::from_millis(100)).await;
+    assert!(!current.misses_workloads());
+    assert_eq!(current.problem(), None);
+
+    let behind = watch_busy_pods(Duration::from_millis(200)).await;
+    assert!(behind.misses_workloads());
+    let problem = behind.problem().unwrap();
+    assert!(problem.starts_with("its watch of Pod on Kubernetes is "), "{problem}");
+}
+
+/// Encodes a length-delimited protobuf field.
+fn field(number: u32, content: &[u8]) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    prost::encoding::bytes::encode(number, &content.to_vec(), &mut encoded);
+    encoded
+}
+
+fn envelope(message: &[u8]) -> Vec<u8> {
+    [b"k8s\0", &*field(2, message)].concat()
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_protobuf_in_any_chunks_and_with_invalid_utf8() {
+    let object = |name: &str| {
+        let annotation = [field(1, b"kuma.io/mesh"), field(2, b"a\xff")].concat();
+        let metadata = [field(1, name.as_bytes()), field(5, b"1"), field(12, &annotation)];
+        field(1, &metadata.concat())
+    };
+    let respond = move |uri: Uri, headers: http::HeaderMap| async move {
+        assert!(headers["accept"].to_str().unwrap().starts_with(crate::protobuf::MEDIA_TYPE));
+
+        let is_watch = uri.query().is_some_and(|query| query.contains("watch=true"));
+        let body = if uri.path().ends_with("/kube-system") {
+            envelope(&object("kube-system"))
+        } else if is_watch {
+            let raw = field(1, &envelope(&object("watched")));
+            let event = [field(1, b"ADDED"), field(2, &raw)].concat();
+            [&u32::try_from(event.len()).unwrap().to_be_bytes(), &*event].concat()
+        } else {
+            envelope(&[field(1, &field(2, b"7")), field(2, &object("listed"))].concat())
+        };
+        let chunks = stream::iter(body).map(|byte| io::Result::Ok(vec![byte]));
+        let chunks = chunks.chain(stream::pending().take(usize::from(is_watch)));
+        ([("content-type", crate::protobuf::MEDIA_TYPE)], Body::from_stream(chunks))
+    };
+    let watcher = watcher_for(Router::new().fallback(respond));
+    tokio::time::timeout(Duration::from_secs(5), watch_namespaces(&watcher)).await.unwrap_err();
+
+    let cluster = watcher.cluster.borrow();
+    for name in ["listed", "watched"] {
+        assert_eq!(cluster.namespaces.get("", name).unwrap().mesh.as_deref(), Some("a\u{fffd}"));
     }
 }

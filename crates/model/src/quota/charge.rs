@@ -1,5 +1,6 @@
 //! The cost of one resource, and the accounts that pay it.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
 use higuma_policy::ANY_SERVICE;
@@ -30,6 +31,11 @@ const INBOUND_BYTES: u64 = 2 << 10;
 const OUTBOUND_BYTES: u64 = 256;
 /// As many outbounds as ordinary proxies have count only with their size.
 const FREE_OUTBOUNDS: usize = 128;
+
+/// A zone keeps the reachable services and backends of a proxy parsed, which takes several times their size.
+const REACHABLE_BYTES: u64 = 128;
+/// The map of a backend's labels takes this much more, and each label as much as a backend.
+const LABEL_MAP_BYTES: u64 = 512;
 
 /// A subset of `*` is one of every service.
 const WILDCARD_SUBSET_WEIGHT: usize = 32;
@@ -275,18 +281,53 @@ struct Dataplane<T: Default = Tagged> {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 struct Networking<T: Default> {
     inbound: Vec<T>,
     outbound: Vec<IgnoredAny>,
     gateway: Option<T>,
+    transparent_proxying: TransparentProxying,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct TransparentProxying {
+    reachable_services: Vec<IgnoredAny>,
+    reachable_backends: ReachableBackends,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ReachableBackends {
+    refs: Vec<ReachableBackend>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ReachableBackend {
+    labels: BTreeMap<String, IgnoredAny>,
+}
+
+impl TransparentProxying {
+    fn min_bytes(&self) -> u64 {
+        let mut bytes = self.reachable_services.len() as u64 * REACHABLE_BYTES;
+        for ReachableBackend { labels } in &self.reachable_backends.refs {
+            bytes += (1 + labels.len() as u64) * REACHABLE_BYTES;
+            if !labels.is_empty() {
+                bytes += LABEL_MAP_BYTES;
+            }
+        }
+        bytes
+    }
 }
 
 impl<T: Default> Networking<T> {
     /// Returns the least `storage` that the Dataplane counts as.
     fn min_bytes(&self) -> u64 {
         let charged_outbounds = self.outbound.len().saturating_sub(FREE_OUTBOUNDS);
-        self.inbound.len() as u64 * INBOUND_BYTES + charged_outbounds as u64 * OUTBOUND_BYTES
+        self.inbound.len() as u64 * INBOUND_BYTES
+            + charged_outbounds as u64 * OUTBOUND_BYTES
+            + self.transparent_proxying.min_bytes()
     }
 }
 

@@ -246,3 +246,20 @@ fn many_outbounds_count_as_more_than_their_size() {
     let error = ledger.charge(Quotas::DEFAULT, Principal::Proxy, None, &proxy).unwrap_err();
     assert!(error.to_string().contains("storage quota"), "{error}");
 }
+
+#[test]
+fn reachable_backends_count_as_more_than_their_size() {
+    let backend = json!({"kind": "MeshService", "labels": {"a": "v"}});
+    let settings = json!({"reachableBackends": {"refs": vec![backend; 5_000]}});
+    let spec = json!({"networking": {"transparentProxying": settings}});
+    let proxy = dataplane("web").label(labels::NAMESPACE, "shop").resource(Owner::zone("east"), 1);
+    let proxy = Resource { spec: Spec::Json(spec.to_string().into()), ..proxy };
+
+    // Each has 210 kB, and takes about 8 MB when it is indexed.
+    let mut ledger = Ledger::default();
+    for _ in 0..8 {
+        ledger.charge(Quotas::DEFAULT, Principal::Proxy, None, &proxy).unwrap();
+    }
+    let error = ledger.charge(Quotas::DEFAULT, Principal::Proxy, None, &proxy).unwrap_err();
+    assert!(error.to_string().contains("storage quota"), "{error}");
+}

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use serde_json::Value;
 
 use super::tags::{self, TagContext};
-use super::{Report, meta, metrics};
+use super::{Report, count_values, meta, metrics};
 use crate::spec::{
     CaBackend, CaType, MAX_CERT_LIFETIME, MIN_CERT_LIFETIME, Mesh, Protocol, ProxyConstraints,
 };
@@ -30,15 +30,6 @@ pub(super) fn unknown_in_mtls(field: &str) -> Option<&'static str> {
 
 /// A value in a free-form `conf` takes up to 12 bytes more in protobuf than in JSON, and the Mesh must fit in a KDS batch.
 const MAX_VALUES: usize = 50_000;
-
-fn count_values(value: &Value) -> usize {
-    let nested: usize = match value {
-        Value::Array(items) => items.iter().map(count_values).sum(),
-        Value::Object(fields) => fields.values().map(count_values).sum(),
-        _ => 0,
-    };
-    1 + nested
-}
 
 pub(super) fn check(mesh: &Mesh, spec: &Value, report: &mut Report) {
     let values = count_values(spec);

@@ -44,6 +44,16 @@ pub fn check(document: &Document, strict: bool) -> Result<ValidatedSpec, Vec<Vio
     Ok(ValidatedSpec { spec: validation.spec, warnings: validation.warnings })
 }
 
+/// Returns the number of values in a JSON value, including itself.
+pub fn count_values(value: &Value) -> usize {
+    let nested: usize = match value {
+        Value::Array(items) => items.iter().map(count_values).sum(),
+        Value::Object(fields) => fields.values().map(count_values).sum(),
+        _ => 0,
+    };
+    1 + nested
+}
+
 /// The result of validating a document. `spec` is meaningful only if there are no violations.
 pub(crate) struct Validation {
     pub(crate) violations: Violations,
@@ -54,6 +64,14 @@ pub(crate) struct Validation {
 pub(crate) fn run(document: &Document, strict: bool) -> Validation {
     let mut report = Report::default();
     meta::check(document, &mut report.violations);
+    if document.kind == Kind::Dataplane
+        && let Err(reason) = dataplane::check_size(&document.spec)
+    {
+        report.reject("networking", reason);
+        let spec = Spec::Json("{}".into());
+        return Validation { violations: report.violations, warnings: report.warnings, spec };
+    }
+
     let parsed = schema::parse_typed(document.kind, &document.spec, SpecSource::User);
     let spec = match (document.kind, parsed) {
         (_, Some(parsed)) => check_typed(document.kind, parsed, strict, &mut report),

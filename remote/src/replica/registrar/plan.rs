@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::input::{Dependencies, Input};
 use super::presence::format_stream_id;
-use super::rates::ChangeRates;
+use super::rates::{ChangeRates, Turns};
 use crate::leader::services::UnusedServices;
 use crate::leader::vips::{AllocationInputs, UnclaimedNames};
 use crate::replica::connected::{ConnectedProxy, ProxyTable};
@@ -139,11 +139,22 @@ pub(crate) fn plan(
     state: &mut PlannerState,
     context: &PlanContext<'_>,
 ) -> Plan {
-    charge_reports(&view.snapshot, connected, state, context.quotas);
-    let changed = changed_proxies(view, connected, state, context.now);
+    let mut changed = Vec::from_iter(changed_proxies(view, connected, state, context.now));
+    // Those that have waited longest go first.
+    changed.sort_by_cached_key(|key| {
+        state.deadlines.get(key).map_or(context.now, |deadline| context.now.min(*deadline))
+    });
+
+    let mut turns = Turns::default();
     let snapshot = &Input::new(&view.snapshot);
     let mut planner = Planner { role, snapshot, context, state, plan: Plan::default() };
     for key in &changed {
+        let member = connected.get(key).filter(|proxy| !proxy.is_leaving());
+        if member.is_some_and(|proxy| !turns.try_add(&proxy.verified)) {
+            planner.replan_at(key, context.now);
+            continue;
+        }
+
         planner.state.deadlines.remove(key);
         // The name may have been written by an operator or another replica since the stream was admitted.
         let covers = |proxy: &ConnectedProxy| {
@@ -195,24 +206,6 @@ pub(crate) fn plan(
     let deadlines = planner.state.deadlines.values().chain(&planner.state.vip_deadline);
     planner.plan.wake_at = deadlines.chain(&expiry).min().copied();
     planner.plan
-}
-
-/// Charges each new health report like a write of its Dataplane. Applying it costs as much, even if it changes nothing.
-fn charge_reports(
-    snapshot: &Snapshot,
-    connected: &ProxyTable,
-    state: &PlannerState,
-    quotas: &Quotas,
-) {
-    let Some(LastInputs { connected: before, .. }) = &state.last_inputs else { return };
-    for key in connected.changed_since(before) {
-        if let Some(proxy) = connected.get(&key)
-            && let Some(stored) = snapshot.get(&key)
-            && before.get(&key).is_some_and(|earlier| earlier.report != proxy.report)
-        {
-            state.rates.charge_bytes(quotas, &proxy.verified, stored.size());
-        }
-    }
 }
 
 /// Returns the proxies whose inputs changed since the last plan, or whose deadline passed.

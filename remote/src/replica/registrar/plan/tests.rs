@@ -141,6 +141,66 @@ async fn large_changes_delay_only_their_own_service() {
     assert!(change_is_stored("evil", 201));
 }
 
+/// Connects a proxy whose Dataplane has about 16,000 values.
+fn connect_large(fixture: &mut Fixture, name: &str, service: &str) -> Key {
+    let mut document = dataplane(name).tag(SERVICE_TAG, service).inbound(80).document();
+    document.spec["networking"]["transparentProxying"] =
+        serde_json::json!({"reachableServices": vec!["a"; 16_000]});
+
+    let key = document.key();
+    fixture.connected.insert(key.clone(), ConnectedProxy::new(1, "i", document, Timestamp(1_000)));
+    key
+}
+
+fn planned_dataplanes(plan: &Plan) -> Vec<&str> {
+    let keys = plan.operations.iter().filter_map(super::super::key);
+    keys.filter(|key| key.kind() == Kind::Dataplane).map(Key::name).collect()
+}
+
+#[test]
+fn owners_of_large_dataplanes_take_turns() {
+    let mut fixture = Fixture::new();
+    for number in 0..4 {
+        connect_large(&mut fixture, &format!("evil-{number}"), "evil");
+    }
+    fixture.connect(1);
+
+    let plan = fixture.step(0, "cp");
+    assert_eq!(planned_dataplanes(&plan), ["evil-0", "web-1"]);
+    assert_eq!(plan.wake_at, Some(fixture.start));
+
+    // Storing `evil-0` has changed its inputs, but it goes last.
+    for (seconds, expected) in [(1, "evil-1"), (2, "evil-2"), (3, "evil-3")] {
+        assert_eq!(planned_dataplanes(&fixture.step(seconds, "cp")), [expected]);
+    }
+}
+
+#[test]
+fn many_services_of_a_mesh_share_its_turns() {
+    let mut fixture = Fixture::new();
+    for name in ["a", "b", "c", "d", "e"] {
+        connect_large(&mut fixture, name, name);
+    }
+    assert_eq!(planned_dataplanes(&fixture.step(0, "cp")), ["a", "b", "c"]);
+    assert_eq!(planned_dataplanes(&fixture.step(1, "cp")), ["d", "e"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_that_change_nothing_count_toward_the_rate() {
+    let mut fixture = Fixture::new();
+    let key = connect_large(&mut fixture, "evil", "evil");
+    let verified = fixture.connected.get(&key).unwrap().verified.clone();
+
+    // Each counts as 455 kB, of the 19.7 MB in a minute's quota.
+    for port in 1..=45 {
+        let health =
+            InboundHealth { port, address: String::new(), ready: true, service_address: None };
+        fixture.connected.get_mut(&key).unwrap().set_report(&[health].into());
+        fixture.step(0, "cp");
+    }
+    assert!(!fixture.state.rates.delay(&verified).is_zero());
+}
+
 #[test]
 fn rejected_proxy_keeps_its_name_but_no_traffic() {
     let mut fixture = Fixture::new();

@@ -22,7 +22,7 @@ async fn with_cluster(test: impl AsyncFnOnce(&Cluster) -> Result<()>) -> Result<
 
 #[tokio::test]
 async fn standalone_zone_runs_workloads() -> Result<()> {
-    require!(Kubernetes);
+    require!(Kubernetes, Binary("curl"));
     with_cluster(async |cluster| {
         cluster
             .run("helm install higuma deploy/chart -n kuma-system --create-namespace --wait")
@@ -35,6 +35,7 @@ async fn standalone_zone_runs_workloads() -> Result<()> {
         resources::check_denial_without_injectors(cluster).await?;
         resources::check_sources(cluster).await?;
         resources::check_tenants(cluster).await?;
+        resources::create_unlistable_objects(cluster).await?;
         workloads::check(cluster).await
     })
     .await

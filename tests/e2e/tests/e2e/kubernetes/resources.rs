@@ -1,5 +1,7 @@
 //! The chart and custom resources.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use higuma_e2e::kubernetes::Cluster;
 use higuma_e2e::*;
 
@@ -88,12 +90,63 @@ async fn check_nesting_limit(cluster: &Cluster) -> Result<()> {
         "metadata": {"name": "deep"},
         "spec": {"x": "VALUE"},
     });
-    let nested = format!("{}1{}", r#"{"a":"#.repeat(9996), "}".repeat(9996));
-    let permission = permission.to_string().replace(r#""VALUE""#, &nested);
-
     let create =
         "kubectl create --raw /apis/kuma.io/v1alpha1/namespaces/shop/meshtrafficpermissions -f -";
-    cluster.sh(create).stdin(&permission).exits(1).await?.assert_stderr("nesting.higuma.io");
+
+    // The API server cannot even encode the review of the deepest.
+    for (depth, error) in [(200, "fewer than 128 levels"), (9996, "nesting.higuma.io")] {
+        let nested = format!("{}1{}", r#"{"a":"#.repeat(depth), "}".repeat(depth));
+        let permission = permission.to_string().replace(r#""VALUE""#, &nested);
+        cluster.sh(create).stdin(&permission).exits(1).await?.assert_stderr(error);
+    }
+    Ok(())
+}
+
+/// Encodes a length-delimited protobuf field.
+fn field(number: u32, content: impl AsRef<[u8]>) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    prost::encoding::bytes::encode(number, &content.as_ref().to_vec(), &mut encoded);
+    encoded
+}
+
+/// Creates a pod and a Service that the API server cannot list as JSON. The later checks must pass despite them.
+pub(super) async fn create_unlistable_objects(cluster: &Cluster) -> Result<()> {
+    let nested = format!("{}null{}", r#"{"f:a":"#.repeat(10_000), "}".repeat(10_000));
+    let managed_fields = [
+        field(1, "tenant"),
+        field(2, "Update"),
+        field(3, "v1"),
+        field(6, "FieldsV1"),
+        field(7, field(1, nested)),
+    ];
+    let label = [field(1, "higuma.io/proxy"), field(2, "sidecar")];
+    let metadata =
+        [field(1, "unlistable"), field(11, label.concat()), field(17, managed_fields.concat())];
+
+    // The pod names a scheduler that does not exist, and the Service has the port 80.
+    let container = [field(1, "app"), field(2, "none")].concat();
+    let pod_spec = [field(2, container), field(19, "none")].concat();
+    let service_spec = field(1, [0x18, 80]);
+
+    cluster.run("kubectl create namespace unlistable").await?;
+    cluster.wait_for("kubectl -n unlistable get serviceaccounts", "default").await?;
+    cluster.spawn("proxy", "kubectl proxy --unix-socket proxy.sock")?;
+    cluster.wait_for("curl -s --unix-socket proxy.sock localhost/livez", "ok").await?;
+
+    for (kind, plural, spec) in [("Pod", "pods", pod_spec), ("Service", "services", service_spec)] {
+        let types = field(1, [field(1, "v1"), field(2, kind)].concat());
+        let object = field(2, [field(1, metadata.concat()), field(2, spec)].concat());
+        let body = STANDARD.encode([b"k8s\0".to_vec(), types, object].concat());
+
+        let media_type = "application/vnd.kubernetes.protobuf";
+        let create = format!(
+            "base64 -d | curl -sSf -o /dev/null --unix-socket proxy.sock --data-binary @- \
+             -H 'Content-Type: {media_type}' -H 'Accept: {media_type}' \
+             localhost/api/v1/namespaces/unlistable/{plural}"
+        );
+        cluster.sh(&create).stdin(&body).ok().await?;
+        cluster.run(&format!("! kubectl -n unlistable get {plural} -o json")).await?;
+    }
     Ok(())
 }
 
