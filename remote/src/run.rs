@@ -39,6 +39,7 @@ use crate::mutant::Mutant;
 use crate::progress::{self, LocalProgress};
 use crate::replica::acks::Acks;
 use crate::replica::admission::AddressIndex;
+use crate::replica::catch_up;
 use crate::replica::connected::ConnectedProxies;
 use crate::replica::expiries::{self, Expiries};
 use crate::replica::fanout::Fanout;
@@ -216,6 +217,9 @@ fn api(
     zone.mirroring.register_metrics(metrics);
     expiry::monitor(&api, metrics, tasks);
     tasks.spawn("pods", pods::follow(zone.clone()));
+    if let Some(watcher) = &zone.kubernetes {
+        tasks.spawn("catch-up", catch_up::run(zone.clone(), watcher.clone()));
+    }
     tasks.spawn("importer", pods::import(zone.clone(), api.clone()));
     let kds_routes = match zone.role {
         Role::Standalone(_) => adopt::standalone_router(),
@@ -349,6 +353,9 @@ pub(crate) fn assemble(
     let (answers, hosts) = watch::channel(Arc::default());
     let (fanout, acks) = (Fanout::default(), Acks::new());
     acks.dispatch([], views.borrow().world.versions());
+    if kubernetes.is_some() {
+        acks.set_ceiling(higuma_xds::Versions::default());
+    }
     let publisher = ViewPublisher { views: views_tx, fanout: fanout.clone(), acks: acks.clone() };
     tasks.spawn("view", view::run(snapshots, hosts, publisher, tasks.token()));
     let resolver = HostResolver::System;

@@ -12,7 +12,9 @@ use higuma_serve::axum::body::{Body, BodyDataStream, to_bytes};
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderValue, Request};
 use kube::Client;
-use kube::api::{DynamicObject, GetParams, ListParams, Patch, PatchParams, WatchParams};
+use kube::api::{
+    DynamicObject, GetParams, ListParams, Patch, PatchParams, VersionMatch, WatchParams,
+};
 use prost::Message as _;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -21,12 +23,10 @@ use tokio::time::timeout;
 
 use crate::api::{Type, text};
 use crate::lenient::Lenient;
-use crate::protobuf::{self, Schema};
+use crate::protobuf::{self, ListDecoder, MAX_OBJECT_BYTES, Schema};
 
 /// Objects per page of a list. A page is in memory as a whole.
 const PAGE_SIZE: u32 = 25;
-/// By default, etcd stores at most 1.5 MiB for an object.
-const MAX_EVENT_BYTES: usize = 16 << 20;
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 /// The API server ends a watch after this time, so that a dead connection can be told from an idle one.
 const WATCH_SECONDS: u32 = 60;
@@ -65,12 +65,12 @@ pub(crate) struct Collection {
 }
 
 /// A part of a list.
-pub(crate) struct Page {
-    pub(crate) resource_version: String,
+struct Page {
+    resource_version: String,
     /// `None` on the last page.
-    pub(crate) continue_token: Option<String>,
+    continue_token: Option<String>,
     /// Each is decoded only when it is reached, because a parsed object can be much larger.
-    pub(crate) objects: Box<dyn Iterator<Item = anyhow::Result<DynamicObject>> + Send>,
+    objects: Box<dyn Iterator<Item = anyhow::Result<DynamicObject>> + Send>,
 }
 
 /// An event of a watch.
@@ -120,35 +120,69 @@ impl Collection {
         encoding.object(&read(body).await?).map_err(RequestError::Invalid)
     }
 
-    /// Applies a JSON merge patch to the status of an object.
-    pub(crate) async fn patch_status(&self, name: &str, patch: Value) -> Result<(), RequestError> {
+    /// Applies a JSON merge patch to the status of an object, and returns the result.
+    pub(crate) async fn patch_status(
+        &self,
+        name: &str,
+        patch: Value,
+    ) -> Result<DynamicObject, RequestError> {
         let params = PatchParams::default();
         let request =
             self.requests().patch_subresource("status", name, &params, &Patch::Merge(patch));
-        read(self.send(request).await?.body).await?;
-        Ok(())
+        let Response { encoding, body } = self.send(request).await?;
+        encoding.object(&read(body).await?).map_err(RequestError::Invalid)
     }
 
-    pub(crate) async fn list(&self, continue_token: Option<String>) -> Result<Page, RequestError> {
-        let params = ListParams {
+    /// Passes each object to `add`, and returns the resource version of the list.
+    pub(crate) async fn list(
+        &self,
+        mut add: impl FnMut(DynamicObject),
+    ) -> Result<String, RequestError> {
+        let mut params = self.list_params().limit(PAGE_SIZE);
+        loop {
+            let Response { encoding, body } = self.send(self.requests().list(&params)).await?;
+            let page = encoding.page(&read(body).await?).map_err(RequestError::Invalid)?;
+            for object in page.objects {
+                add(object.map_err(RequestError::Invalid)?);
+            }
+
+            params.continue_token = page.continue_token;
+            if params.continue_token.is_none() {
+                return Ok(page.resource_version);
+            }
+        }
+    }
+
+    /// Like [`list`](Self::list), from the API server's cache once that has reached `resource_version`. The cache has no
+    /// pages, so the response is decoded as it arrives.
+    pub(crate) async fn list_cached(
+        &self,
+        resource_version: &str,
+        mut add: impl FnMut(DynamicObject),
+    ) -> Result<String, RequestError> {
+        let params = self.list_params().at(resource_version).matching(VersionMatch::NotOlderThan);
+        let Response { encoding, body } = self.send(self.requests().list(&params)).await?;
+        let Encoding::Protobuf(schema) = encoding else { return self.list(add).await };
+
+        let mut chunks = body.into_data_stream();
+        let mut decoder = ListDecoder::default();
+        while let Some(chunk) =
+            timeout(RESPONSE_TIMEOUT, chunks.next()).await.map_err(no_response)?
+        {
+            decoder.extend(&chunk.map_err(no_response)?);
+            while let Some(item) = decoder.next_item().map_err(RequestError::Invalid)? {
+                add(schema.decode(item).map_err(RequestError::Invalid)?);
+            }
+        }
+        decoder.finish().map_err(RequestError::Invalid)
+    }
+
+    fn list_params(&self) -> ListParams {
+        ListParams {
             label_selector: self.label_selector.clone(),
             field_selector: self.field_selector.clone(),
-            limit: Some(PAGE_SIZE),
-            continue_token,
             ..ListParams::default()
-        };
-        self.page(&params).await
-    }
-
-    /// Returns the resource version that a watch must reach to have all changes up to now.
-    pub(crate) async fn latest_version(&self) -> Result<String, RequestError> {
-        // With a label selector, the API server would search for a match.
-        let params = ListParams {
-            field_selector: self.field_selector.clone(),
-            limit: Some(1),
-            ..ListParams::default()
-        };
-        Ok(self.page(&params).await?.resource_version)
+        }
     }
 
     /// Starts a watch of the changes after `resource_version`.
@@ -167,11 +201,6 @@ impl Collection {
             buffer: BytesMut::new(),
             scanned: 0,
         })
-    }
-
-    async fn page(&self, params: &ListParams) -> Result<Page, RequestError> {
-        let Response { encoding, body } = self.send(self.requests().list(params)).await?;
-        encoding.page(&read(body).await?).map_err(RequestError::Invalid)
     }
 
     fn requests(&self) -> kube::core::Request {
@@ -241,8 +270,8 @@ impl Events {
             if let Some(frame) = self.take_frame() {
                 return self.encoding.event(&frame).map_err(RequestError::Invalid)?.map(Some);
             }
-            if self.buffer.len() > MAX_EVENT_BYTES {
-                let error = anyhow::anyhow!("an event exceeds {MAX_EVENT_BYTES} bytes");
+            if self.buffer.len() > MAX_OBJECT_BYTES {
+                let error = anyhow::anyhow!("an event exceeds {MAX_OBJECT_BYTES} bytes");
                 return Err(RequestError::Invalid(error));
             }
 
@@ -256,11 +285,6 @@ impl Events {
                 }
             }
         }
-    }
-
-    /// Returns whether a part of the next event has arrived.
-    pub(crate) fn has_partial_event(&self) -> bool {
-        !self.buffer.is_empty()
     }
 
     /// A JSON event ends with a newline. A protobuf event starts with its length.

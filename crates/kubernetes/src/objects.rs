@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::api::{items, port, split, switch, text};
 use crate::cluster::Entry;
+use crate::dataplane::PROXY_LABEL;
 
 /// A namespace, empty for a cluster-scoped object, and a name.
 pub(crate) type ObjectKey = (Arc<str>, Arc<str>);
@@ -138,6 +139,10 @@ impl Retained for Pod {
             return None;
         }
         let labels = metadata.labels.unwrap_or_default();
+        // A control plane has the label only to see its own probes.
+        if labels.get(PROXY_LABEL).is_some_and(|proxy| proxy == "none") {
+            return None;
+        }
         let owner = metadata.owner_references.into_iter().flatten().next();
         let workload = owner.map(|owner| workload(&owner.kind, &owner.name, &labels).to_owned());
         let containers = items(&spec["containers"]).iter().chain(items(&spec["initContainers"]));

@@ -29,6 +29,9 @@ pub struct KubernetesFlags {
     #[arg(long, env = "HIGUMA_POD_INDEX", value_name = "N", hide_short_help = true)]
     #[arg(requires = "members", conflicts_with_all = ["node_id", "join"])]
     pub pod_index: Option<u16>,
+    /// Name of this pod, which a zone annotates to find out whether its watches are current
+    #[arg(long, env = "HIGUMA_POD_NAME", value_name = "NAME", hide_short_help = true)]
+    pub pod_name: Option<String>,
     #[command(flatten)]
     pub namespaces: NamespaceFlags,
 }
@@ -55,6 +58,7 @@ impl KubernetesFlags {
         quotas: Arc<Quotas>,
     ) -> Option<Placement> {
         Some(Placement {
+            pod_name: self.pod_name.clone(),
             creates_mesh: !self.skip_mesh_creation,
             namespaces: self.namespaces.clone(),
             quotas,
@@ -71,6 +75,8 @@ pub struct Placement {
     pub(crate) namespace: String,
     /// For a zone, the namespace of its global control plane, if that runs in the same cluster.
     pub(crate) global_namespace: Option<String>,
+    /// The control plane's own pod in `namespace`, if it is known.
+    pub(crate) pod_name: Option<String>,
     pub(crate) creates_mesh: bool,
     pub(crate) namespaces: NamespaceFlags,
     pub(crate) quotas: Arc<Quotas>,
@@ -83,6 +89,7 @@ impl Placement {
             role,
             namespace,
             global_namespace,
+            pod_name: None,
             creates_mesh: false,
             namespaces: NamespaceFlags::default(),
             quotas: Arc::default(),

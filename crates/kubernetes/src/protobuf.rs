@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes, BytesMut};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::DynamicObject;
@@ -17,6 +17,8 @@ use prost::Message;
 use serde_json::{Value, json};
 
 pub(crate) const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
+/// By default, etcd stores at most 1.5 MiB for an object.
+pub(crate) const MAX_OBJECT_BYTES: usize = 16 << 20;
 /// The start of a response, and of the object of a watch event.
 const MAGIC: &[u8] = b"k8s\0";
 /// A load balancer has a few, but nothing limits the status of a Service.
@@ -59,6 +61,77 @@ impl Schema {
 pub(crate) fn unwrap_envelope(bytes: &Bytes) -> anyhow::Result<Bytes> {
     let envelope = bytes.strip_prefix(MAGIC).context("the protobuf envelope is missing")?;
     Ok(Envelope::decode(bytes.slice_ref(envelope))?.raw)
+}
+
+/// Splits the response to a list into its items as it arrives. All fields of the envelope and the list have a length.
+#[derive(Default)]
+pub(crate) struct ListDecoder {
+    buffer: BytesMut,
+    has_magic: bool,
+    /// The unread bytes of the list, once the envelope has begun it.
+    remaining: Option<usize>,
+    resource_version: String,
+}
+
+impl ListDecoder {
+    /// The keys of the length-delimited fields 1 and 2.
+    const METADATA: u8 = 0x0a;
+    const CONTENT: u8 = 0x12;
+
+    pub(crate) fn extend(&mut self, chunk: &[u8]) {
+        // The envelope ends with two empty fields.
+        if self.remaining != Some(0) {
+            self.buffer.extend_from_slice(chunk);
+        }
+    }
+
+    /// Returns `None` if the next item has not arrived, or if there is none.
+    pub(crate) fn next_item(&mut self) -> anyhow::Result<Option<Bytes>> {
+        if !self.has_magic {
+            let Some(start) = self.buffer.get(..MAGIC.len()) else { return Ok(None) };
+            anyhow::ensure!(start == MAGIC, "the protobuf envelope is missing");
+            self.buffer.advance(MAGIC.len());
+            self.has_magic = true;
+        }
+
+        while self.remaining != Some(0) {
+            let Some((&key, mut rest)) = self.buffer.split_first() else { break };
+            // The last byte of a varint lacks the high bit.
+            if rest.len() < 10 && rest.iter().all(|byte| *byte >= 0x80) {
+                break;
+            }
+            let length = prost::decode_length_delimiter(&mut rest)?;
+            let header = self.buffer.len() - rest.len();
+            if self.remaining.is_none() && key == Self::CONTENT {
+                self.buffer.advance(header);
+                self.remaining = Some(length);
+                continue;
+            }
+
+            anyhow::ensure!(length <= MAX_OBJECT_BYTES, "an item exceeds {MAX_OBJECT_BYTES} bytes");
+            if rest.len() < length {
+                break;
+            }
+            self.buffer.advance(header);
+            let field = self.buffer.split_to(length).freeze();
+
+            let Some(remaining) = &mut self.remaining else { continue };
+            *remaining =
+                remaining.checked_sub(header + length).context("an item exceeds its list")?;
+            match key {
+                Self::METADATA => self.resource_version = ListMeta::decode(field)?.resource_version,
+                Self::CONTENT => return Ok(Some(field)),
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the resource version of a complete list.
+    pub(crate) fn finish(self) -> anyhow::Result<String> {
+        anyhow::ensure!(self.remaining == Some(0), "the list is incomplete");
+        Ok(self.resource_version)
+    }
 }
 
 pub(crate) fn string(bytes: &[u8]) -> String {

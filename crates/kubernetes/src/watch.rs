@@ -2,8 +2,10 @@
 
 mod lag;
 mod mirror;
+mod probe;
 mod usage;
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -25,6 +27,7 @@ use crate::token::ISSUER_FIELD;
 use crate::{crd, manifest};
 use lag::Lags;
 use mirror::Mirror;
+use probe::Probed;
 use usage::Usage;
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
@@ -45,6 +48,8 @@ pub struct Watcher {
     cluster: watch::Sender<Cluster>,
     usage: Arc<Mutex<Usage>>,
     lags: Arc<Mutex<Lags>>,
+    /// The resource version up to which each kind is in `cluster`.
+    positions: watch::Sender<BTreeMap<String, String>>,
 }
 
 impl Watcher {
@@ -60,6 +65,7 @@ impl Watcher {
             cluster,
             usage: Arc::default(),
             lags: Arc::default(),
+            positions: watch::Sender::default(),
         })
     }
 
@@ -76,11 +82,9 @@ impl Watcher {
         self.lags().problem()
     }
 
-    /// Returns whether pods or Services can change, although their watch has failed or is seconds behind. A permission
-    /// may then not apply to a pod that it selects.
-    pub fn misses_workloads(&self) -> bool {
-        let is_behind = ["Pod", "Service"].iter().any(|kind| self.lags().is_behind(kind));
-        is_behind && !self.cluster.borrow().is_stale
+    /// Returns whether [`catch_up`](Self::catch_up) has been waiting for seconds.
+    pub fn is_behind(&self) -> bool {
+        self.lags().is_behind()
     }
 
     /// Watches until `stop`. An outage is noted in `readiness`, and leaves the state as it was.
@@ -99,7 +103,11 @@ impl Watcher {
             let services = all(Type::core("Service"));
             let slices = all(Type::new("discovery.k8s.io/v1", "EndpointSlice", "endpointslices"));
             tasks.spawn(Mirror::new(&self, namespaces, |cluster| &mut cluster.namespaces).run());
-            tasks.spawn(Mirror::new(&self, pods, |cluster| &mut cluster.pods).run());
+            tasks.spawn(
+                Mirror::new(&self, pods, |cluster| &mut cluster.pods)
+                    .listing_from_cache(Probed::Pod)
+                    .run(),
+            );
             tasks.spawn(Mirror::new(&self, services, |cluster| &mut cluster.services).run());
             tasks.spawn(Mirror::new(&self, slices, |cluster| &mut cluster.slices).run());
         }

@@ -38,7 +38,7 @@ pub use disruption::disruptions;
 pub use envoy::{BootstrapRequest, bootstrap, secrets, unwritable_log};
 pub use footprint::{Footprint, FootprintExceeded};
 pub use higuma_policy::ANY_SERVICE;
-pub use higuma_policy::services::MeshService;
+pub use higuma_policy::services::{Availability, MeshService};
 pub use impact::{MeshImpact, ZoneChange};
 pub use index::ZoneIndex;
 pub use moves::ServiceMoves;

@@ -91,7 +91,7 @@ spec:
         {{- end }}
   template:
     metadata:
-      labels: { {{- template "higuma.selector" "control-plane" -}}, kuma.io/sidecar-injection: disabled}
+      labels: { {{- template "higuma.selector" "control-plane" -}}, kuma.io/sidecar-injection: disabled, higuma.io/proxy: none}
       annotations: {{ toJson $cp.podAnnotations }}
     spec:
       serviceAccountName: higuma-control-plane
@@ -119,6 +119,7 @@ spec:
           env:
             {{- template "higuma.role" . }}
             - {name: HIGUMA_SKIP_MESH_CREATION, value: "{{ $cp.defaults.skipMeshCreation }}"}
+            - {name: HIGUMA_POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: HIGUMA_DATA_DIR, value: /var/lib/higuma/data}
             - {name: HIGUMA_BIND, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: HIGUMA_DIAGNOSTICS_BIND, valueFrom: {fieldRef: {fieldPath: status.podIP}}}

@@ -14,7 +14,7 @@ rules:
   - {nonResourceURLs: [/.well-known/openid-configuration, /openid/v1/jwks], verbs: [get]}
   {{- if not $isGlobal }}
   - {apiGroups: [""], resources: [namespaces, pods, services], verbs: [get, list, watch]}
-  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, list, watch]}
   {{- end }}
   {{- if and $ownsMeshes (not .Values.controlPlane.defaults.skipMeshCreation) }}
   - {apiGroups: [kuma.io], resources: [meshes], verbs: [create]}
@@ -23,7 +23,18 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {name: higuma-control-plane, namespace: {{ $namespace }}}
-rules: {{ if $ownsMeshes }}[{apiGroups: [""], resources: [secrets], verbs: [list, watch]}]{{ else }}[]{{ end }}
+rules:
+  {{- if $ownsMeshes }}
+  - {apiGroups: [""], resources: [secrets], verbs: [list, watch]}
+  {{- end }}
+  {{- if not $isGlobal }}
+  # A zone annotates its own pods and Service, to find out whether its watches are current.
+  - {apiGroups: [""], resources: [services/status], resourceNames: [higuma-control-plane], verbs: [patch]}
+  - apiGroups: [""]
+    resources: [pods/status]
+    resourceNames: [higuma-control-plane-0, higuma-control-plane-1, higuma-control-plane-2]
+    verbs: [patch]
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

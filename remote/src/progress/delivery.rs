@@ -46,8 +46,8 @@ impl Delivery {
             delivery.hold_back(MeshVersions::ALL);
         }
 
-        if zone.kubernetes.as_ref().is_some_and(|watcher| watcher.misses_workloads()) {
-            "the zone's watch of pods or Services has failed or is behind, so it may not know their labels"
+        if zone.kubernetes.as_ref().is_some_and(|watcher| watcher.is_behind()) {
+            "the zone's watch of pods or Services is behind, so it may not know their labels"
                 .clone_into(&mut delivery.report.pending);
             delivery.report.version = 0;
             delivery.report.connected_version = 0;

@@ -57,6 +57,8 @@ pub(crate) struct Proxies {
     pub(crate) connected: BTreeSet<u64>,
     /// All changes up to these versions have been dispatched to the affected proxies.
     dispatched: Versions,
+    /// No later versions are reported as applied. See [`catch_up`](super::catch_up).
+    ceiling: Option<Versions>,
 }
 
 impl Proxies {
@@ -64,8 +66,13 @@ impl Proxies {
         self.by_key.len()
     }
 
+    /// Returns the versions that the proxies without unacknowledged changes have applied.
     pub(crate) fn dispatched(&self) -> Versions {
-        self.dispatched
+        self.limit(self.dispatched)
+    }
+
+    fn limit(&self, versions: Versions) -> Versions {
+        self.ceiling.filter(|ceiling| ceiling.local < versions.local).unwrap_or(versions)
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<&AckState> {
@@ -74,6 +81,10 @@ impl Proxies {
 
     /// Returns the versions that a proxy has applied, if any.
     pub(crate) fn applied(&self, proxy: &AckState) -> Option<Versions> {
+        self.acknowledged(proxy).map(|versions| self.limit(versions))
+    }
+
+    fn acknowledged(&self, proxy: &AckState) -> Option<Versions> {
         if proxy.is_behind() { proxy.applied } else { Some(self.dispatched) }
     }
 
@@ -101,16 +112,16 @@ impl Proxies {
     /// Returns the highest local version that all proxies have applied.
     pub(crate) fn min_applied(&self) -> u64 {
         let behind =
-            self.behind().map(|(_, proxy)| proxy.applied.map_or(0, |applied| applied.local));
-        behind.min().unwrap_or(self.dispatched.local)
+            self.behind().map(|(_, proxy)| self.applied(proxy).map_or(0, |applied| applied.local));
+        behind.min().unwrap_or_else(|| self.dispatched().local)
     }
 
     /// Returns the highest version that the proxies of each mesh have applied, of the store that
     /// `select` chooses.
     pub(crate) fn mesh_versions(&self, select: impl Fn(Versions) -> u64) -> MeshVersions {
-        let mut versions = MeshVersions::new(select(self.dispatched));
+        let mut versions = MeshVersions::new(select(self.dispatched()));
         for (key, proxy) in self.behind() {
-            versions.lower(key.mesh(), proxy.applied.map_or(0, &select));
+            versions.lower(key.mesh(), self.applied(proxy).map_or(0, &select));
         }
         versions
     }
@@ -154,13 +165,19 @@ impl Acks {
         let mut proxies = self.proxies();
         for key in affected {
             if let Some(mut proxy) = proxies.by_key.get(key).cloned() {
-                proxy.applied = later(proxy.applied, proxies.applied(&proxy));
+                proxy.applied = later(proxy.applied, proxies.acknowledged(&proxy));
                 proxy.target = versions;
                 proxies.put(key, proxy);
             }
         }
         proxies.dispatched = versions;
         drop(proxies);
+        self.changed.send_replace(());
+    }
+
+    /// Limits the versions that are reported as applied.
+    pub(crate) fn set_ceiling(&self, ceiling: Versions) {
+        self.proxies().ceiling = Some(ceiling);
         self.changed.send_replace(());
     }
 
@@ -221,6 +238,23 @@ mod tests {
     use higuma_model::Kind;
 
     use super::*;
+
+    #[test]
+    fn nothing_is_confirmed_beyond_the_ceiling() {
+        let at = |local| Versions { owner: 0, local };
+        let key = Key::new(Kind::Dataplane, "default", "web");
+        let acks = Acks::new();
+        acks.dispatch([], at(7));
+        acks.record(&key, 1, Some(at(7)), &Arc::default(), &Arc::default());
+
+        for (ceiling, expected) in [(3, 3), (9, 7)] {
+            acks.set_ceiling(at(ceiling));
+            let proxies = acks.proxies();
+            assert_eq!(proxies.min_applied(), expected);
+            assert_eq!(proxies.mesh_versions(|versions| versions.local).get("default"), expected);
+            assert_eq!(proxies.applied(proxies.get(&key).unwrap()), Some(at(expected)));
+        }
+    }
 
     #[test]
     fn unaffected_proxy_is_current_immediately() {

@@ -8,6 +8,7 @@ pub(crate) mod ads;
 pub(crate) mod agents;
 pub(crate) mod authn;
 pub(crate) mod bootstrap;
+pub(crate) mod catch_up;
 mod clock;
 pub(crate) mod connected;
 pub(crate) mod credential;

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use higuma_kubernetes::{PodError, PodProxy};
 use higuma_model::spec::{Dataplane, VERIFIED_WORKLOAD_LABEL};
-use higuma_model::{Document, Key, Kind, Role, Snapshot, Spec, Violation, check, labels};
+use higuma_model::{
+    Document, Key, Kind, Role, Snapshot, Spec, Violation, check, count_values, labels,
+};
 
 use crate::replica::authn::{AuthnError, Principal, RequestAuth};
 use crate::replica::packed::PackedDocument;
@@ -14,6 +16,11 @@ use crate::zone::Zone;
 
 /// Prefix of labels that only control planes set.
 const RESERVED_LABELS: &str = "higuma.io/";
+
+/// Enough for about 5,000 outbounds. The other proxies of a zone wait while it validates one document.
+const MAX_VALUES: usize = 25_000;
+/// Ingresses and egresses do not take turns with other proxies, so they must stay small.
+const MAX_ZONE_PROXY_LABELS: usize = 64;
 
 /// An authenticated caller and a document that its credential covers.
 #[derive(Debug, Clone, PartialEq)]
@@ -49,6 +56,7 @@ impl VerifiedProxy {
         if let Some(derived) = Self::for_pod(zone, &principal, true) {
             return derived;
         }
+        check_size(document).map_err(|violation| VerifyError::Invalid(vec![violation]))?;
         let dataplane = canonical(&zone.role, document).map_err(VerifyError::Invalid)?;
         if let Err(error) = principal.check_request(&document.labels, &dataplane) {
             principal.fail(zone, error.into()).map_err(VerifyError::Unauthenticated)?;
@@ -58,7 +66,7 @@ impl VerifiedProxy {
             return Err(VerifyError::Invalid(violations));
         }
         let (role, uris) = (zone.role.clone(), uris(principal.key(), &dataplane));
-        let mut document = document.clone();
+        let mut document = retained(document).map_err(VerifyError::Invalid)?;
         // Otherwise a proxy could escape the policies of its namespace by omitting the label.
         let namespace = tags(&dataplane).into_iter().find(|(tag, _)| *tag == labels::NAMESPACE);
         if let Some((label, namespace)) = namespace.filter(|_| principal.may_claim_namespace()) {
@@ -163,6 +171,37 @@ impl VerifiedProxy {
     }
 }
 
+/// Counts unknown fields too, because the Dataplane of a connected proxy is kept as it was sent.
+fn check_size(document: &Document) -> Result<(), Violation> {
+    let values: usize = document.spec.values().map(count_values).sum();
+    if values > MAX_VALUES {
+        let reason = format!(
+            "the {} has {values} values; at most {MAX_VALUES} are allowed: list fewer outbounds, \
+             reachableServices or reachableBackends",
+            document.kind
+        );
+        return Err(Violation { field: "networking".to_owned(), reason });
+    }
+
+    let labels = document.labels.len();
+    if document.kind != Kind::Dataplane && labels > MAX_ZONE_PROXY_LABELS {
+        let reason = format!("has {labels} labels; at most {MAX_ZONE_PROXY_LABELS} are allowed");
+        return Err(Violation { field: "labels".to_owned(), reason });
+    }
+    Ok(())
+}
+
+/// Returns what to keep of a document. An ingress or an egress loses the fields that validation ignores.
+fn retained(document: &Document) -> Result<Document, Vec<Violation>> {
+    if document.kind == Kind::Dataplane {
+        return Ok(document.clone());
+    }
+    let spec = check(document, false)?.spec;
+    let spec = serde_json::from_str(spec.json().unwrap_or_default())
+        .map_err(|error| vec![Violation { field: String::new(), reason: error.to_string() }])?;
+    Ok(Document { spec, ..document.clone() })
+}
+
 /// Returns the Dataplane as admission would store it; empty for an ingress.
 fn canonical(role: &Role, document: &Document) -> Result<Dataplane, Vec<Violation>> {
     let (Kind::Dataplane, Spec::Json(json)) = (document.kind, check(document, false)?.spec) else {
@@ -229,5 +268,36 @@ impl VerifiedProxy {
             problems: Vec::new(),
             awaits_replacement: false,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use higuma_model::spec::ZoneIngress;
+    use higuma_model::testing::{dataplane, zone_ingress};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn document_is_limited_with_its_unknown_fields() {
+        for mut document in [dataplane("web").document(), zone_ingress("in").document()] {
+            document.spec.insert("unknown".into(), json!(vec![0; MAX_VALUES - 100]));
+            check_size(&document).unwrap();
+
+            document.spec.insert("unknown".into(), json!(vec![0; MAX_VALUES]));
+            assert!(check_size(&document).unwrap_err().reason.contains("at most 25000"));
+        }
+    }
+
+    #[test]
+    fn ingress_keeps_nothing_that_could_fail_its_registration() {
+        let mut document = zone_ingress("in").document();
+        document.spec.insert("unknown".into(), json!([1, 2]));
+        document.spec.insert("availableServices".into(), json!(5));
+
+        let spec = retained(&document).unwrap().spec;
+        assert!(!spec.contains_key("unknown"));
+        serde_json::from_value::<ZoneIngress>(spec.into()).unwrap();
     }
 }

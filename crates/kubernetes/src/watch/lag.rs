@@ -1,71 +1,76 @@
-//! How far each watch is behind the API server. All namespaces share a watch, so one can delay it for the others.
+//! What is known about the delay of the watches. All namespaces share a watch, so one can delay it for the others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A watch that is this far behind confirms no change. One that keeps up measures about a second while it is busy.
-const MAX_LAG: Duration = Duration::from_secs(3);
-/// How far a watch must be behind to be reported.
+/// Catching up normally takes milliseconds.
+const SLOW_CATCH_UP: Duration = Duration::from_secs(3);
+/// How long a watch must fail or be behind to be reported.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 
-/// The watches that are not known to have all changes, by kind.
 #[derive(Default)]
-pub(super) struct Lags(BTreeMap<String, Lag>);
+pub(super) struct Lags {
+    /// The watches that have failed since their last complete list, by kind.
+    failures: BTreeMap<String, Failure>,
+    /// When the [catch-up](super::Watcher::catch_up) in progress began.
+    pub(super) catching_up_since: Option<Instant>,
+    /// Why the API server refused the last probe.
+    pub(super) probe_refusal: Option<String>,
+}
 
-struct Lag {
-    /// Changes after this time may be missing.
+struct Failure {
     since: Instant,
-    /// Set from a failure until the next complete list.
-    last_error: Option<String>,
+    last_error: String,
 }
 
 impl Lags {
-    /// Records that changes may be missing from now on, unless earlier ones already are.
-    pub(super) fn begin(&mut self, kind: &str) {
-        if !self.0.contains_key(kind) {
-            self.advance(kind, Instant::now());
-        }
+    pub(super) fn record_failure(&mut self, kind: &str, last_error: String) {
+        let since = self.failures.get(kind).map_or_else(Instant::now, |failure| failure.since);
+        self.failures.insert(kind.to_owned(), Failure { since, last_error });
     }
 
-    pub(super) fn fail(&mut self, kind: &str, error: String) {
-        let since = self.0.get(kind).map_or_else(Instant::now, |lag| lag.since);
-        self.0.insert(kind.to_owned(), Lag { since, last_error: Some(error) });
+    pub(super) fn clear_failure(&mut self, kind: &str) {
+        self.failures.remove(kind);
     }
 
-    /// Records that all changes before `time` have arrived.
-    pub(super) fn advance(&mut self, kind: &str, time: Instant) {
-        self.0.insert(kind.to_owned(), Lag { since: time, last_error: None });
+    pub(super) fn is_behind(&self) -> bool {
+        self.catching_up_since.is_some_and(|since| since.elapsed() >= SLOW_CATCH_UP)
     }
 
-    /// Records that all changes have arrived.
-    pub(super) fn end(&mut self, kind: &str) {
-        self.0.remove(kind);
-    }
-
-    pub(super) fn is_behind(&self, kind: &str) -> bool {
-        let Some(lag) = self.0.get(kind) else { return false };
-        lag.last_error.is_some() || lag.since.elapsed() >= MAX_LAG
-    }
-
-    /// Describes the kinds whose changes have not arrived for a long time, if there are any.
     pub(super) fn problem(&self) -> Option<String> {
-        let mut lasting = self.0.iter().filter(|(_, lag)| lag.since.elapsed() >= REPORT_AFTER);
-        let (kind, lag) = lasting.next()?;
-        let kinds = match lasting.count() {
-            0 => kind.clone(),
-            count => format!("{kind} and {count} more kinds"),
+        self.lasting_failure().or_else(|| self.lasting_delay()).or_else(|| {
+            let refusal = self.probe_refusal.as_ref()?;
+            Some(format!(
+                "it cannot tell whether its watch of pods and Services is current, so it may confirm a change too early. \
+                 Restore the Role of its Helm chart: {refusal}"
+            ))
+        })
+    }
+
+    fn lasting_failure(&self) -> Option<String> {
+        let mut lasting =
+            self.failures.iter().filter(|(_, failure)| failure.since.elapsed() >= REPORT_AFTER);
+        let (kind, failure) = lasting.next()?;
+        let others = match lasting.count() {
+            0 => String::new(),
+            count => format!(" and {count} more kinds"),
         };
-        Some(match &lag.last_error {
-            Some(error) => {
-                format!("it cannot watch {kinds} on Kubernetes, and misses their changes: {error}")
-            }
-            None => format!(
-                "its watch of {kinds} on Kubernetes is {} s behind: look for large objects that change often, \
-                 or an overloaded API server",
-                lag.since.elapsed().as_secs()
-            ),
+        Some(format!(
+            "it cannot watch {kind}{others} on Kubernetes, and misses their changes: {}",
+            failure.last_error
+        ))
+    }
+
+    fn lasting_delay(&self) -> Option<String> {
+        let delay = self.catching_up_since?.elapsed();
+        (delay >= REPORT_AFTER).then(|| {
+            format!(
+                "its watch of pods or Services on Kubernetes is at least {} s behind: look for large objects that \
+                 change often, or an overloaded API server",
+                delay.as_secs()
+            )
         })
     }
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use kube::api::DynamicObject;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::probe::Probed;
 use super::{REQUEST_TIMEOUT, Watcher, backoff};
 use crate::cluster::{Cluster, Entry, Table};
 use crate::collection::{Change, Collection, Event, RESPONSE_TIMEOUT, RequestError};
@@ -18,16 +19,14 @@ const OMITTED_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a watch must stay up to reset its backoff. A successful list proves nothing, because a
 /// role may permit lists but not watches.
 pub(super) const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// A watch that is silent for this long has no backlog.
-const QUIET_PERIOD: Duration = Duration::from_millis(250);
-/// Interval between measurements of the lag of a watch that is never silent.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Mirrors a collection into its table. An object is removed only by an event or a complete list.
 pub(super) struct Mirror<T> {
     watcher: Watcher,
     collection: Collection,
     table: Box<SelectTable<T>>,
+    /// See [`listing_from_cache`](Self::listing_from_cache).
+    probed: Option<Probed>,
 }
 
 type SelectTable<T> = dyn Fn(&mut Cluster) -> &mut Table<T> + Send + Sync;
@@ -39,29 +38,21 @@ struct Position {
     resource_version: String,
 }
 
-/// The resource version that the API server had at some time.
-struct Checkpoint {
-    time: Instant,
-    resource_version: String,
-}
-
-impl Checkpoint {
-    fn is_reached(&self, position: &Position) -> bool {
-        // Kubernetes 1.35 guarantees that they are increasing integers, as they have always been with etcd.
-        match (position.resource_version.parse::<u128>(), self.resource_version.parse::<u128>()) {
-            (Ok(reached), Ok(wanted)) => reached >= wanted,
-            _ => true,
-        }
-    }
-}
-
 impl<T: Retained> Mirror<T> {
     pub(super) fn new(
         watcher: &Watcher,
         collection: Collection,
         table: impl Fn(&mut Cluster) -> &mut Table<T> + Send + Sync + 'static,
     ) -> Self {
-        Self { watcher: watcher.clone(), collection, table: Box::new(table) }
+        Self { watcher: watcher.clone(), collection, table: Box::new(table), probed: None }
+    }
+
+    /// Lists from the API server's cache, once that has received a probe.
+    ///
+    /// For a list from etcd, it decodes all objects, even those that a selector excludes. A tenant can create pods that each
+    /// take seconds, so that no such list ever ends.
+    pub(super) fn listing_from_cache(self, probed: Probed) -> Self {
+        Self { probed: Some(probed), ..self }
     }
 
     pub(super) async fn run(self) -> Infallible {
@@ -71,7 +62,6 @@ impl<T: Retained> Mirror<T> {
         let mut has_warned = false;
 
         loop {
-            self.watcher.lags().begin(kind);
             let position = match resumable.take() {
                 Some(position) => Ok(position),
                 None => self.list().await,
@@ -90,7 +80,6 @@ impl<T: Retained> Mirror<T> {
                         resumable = Some(position);
                         continue;
                     };
-                    self.watcher.lags().begin(kind);
                     resumable = self.can_resume(&error, &position).await.then_some(position);
                     error
                 }
@@ -106,9 +95,9 @@ impl<T: Retained> Mirror<T> {
             }
             if error.is_not_found() {
                 // A kind without a definition has no objects.
-                self.watcher.lags().end(kind);
+                self.watcher.lags().clear_failure(kind);
             } else if resumable.is_none() {
-                self.watcher.lags().fail(kind, error.to_string());
+                self.watcher.lags().record_failure(kind, error.to_string());
             }
             sleep(delays.next_delay()).await;
         }
@@ -116,29 +105,36 @@ impl<T: Retained> Mirror<T> {
 
     /// Replaces the table.
     async fn list(&self) -> Result<Position, RequestError> {
-        let started = Instant::now();
-        self.watcher.usage().release_all(self.collection.kind());
+        let kind = self.collection.kind();
+        let not_older_than = match self.probed {
+            Some(probed) => self.watcher.probe(probed).await.ok().flatten(),
+            None => None,
+        };
 
+        self.watcher.usage().release_all(kind);
         let mut listed = Table::default();
-        let mut continue_token = None;
-        let resource_version = loop {
-            let page = self.collection.list(continue_token).await?;
-            for object in page.objects {
-                let object = object.map_err(RequestError::Invalid)?;
-                listed.set(T::key(&object), self.retain(object));
-            }
-
-            continue_token = page.continue_token;
-            if continue_token.is_none() {
-                break page.resource_version;
-            }
+        let add = |object: DynamicObject| {
+            listed.set(T::key(&object), self.retain(object));
+        };
+        let resource_version = match not_older_than {
+            Some(version) => self.collection.list_cached(&version, add).await?,
+            None => self.collection.list(add).await?,
         };
 
         let cluster = self.watcher.uid().await;
         listed.cluster = Some(cluster.clone());
         self.watcher.cluster.send_modify(|state| *(self.table)(state) = listed);
-        self.watcher.lags().advance(self.collection.kind(), started);
-        Ok(Position { cluster, resource_version })
+        self.watcher.lags().clear_failure(kind);
+
+        let position = Position { cluster, resource_version };
+        self.publish(&position);
+        Ok(position)
+    }
+
+    fn publish(&self, position: &Position) {
+        self.watcher.positions.send_modify(|positions| {
+            positions.insert(self.collection.kind().to_owned(), position.resource_version.clone());
+        });
     }
 
     /// Applies the events of one watch request, until the API server ends it.
@@ -158,51 +154,21 @@ impl<T: Retained> Mirror<T> {
     }
 
     async fn apply_events(&self, position: &mut Position) -> Result<(), RequestError> {
-        let kind = self.collection.kind();
         let mut events = self.collection.watch(&position.resource_version).await?;
         let mut fitting = self.fetch_fitting().boxed();
-        let mut next_checkpoint = self.fetch_checkpoint().boxed();
-        let mut checkpoint: Option<Checkpoint> = None;
-        // `None` while the watch has no backlog.
-        let mut quiet_at = Some(Instant::now() + QUIET_PERIOD);
-
         loop {
             // A backlog of events would otherwise occupy the thread.
             tokio::task::coop::consume_budget().await;
 
-            let deadline = quiet_at.unwrap_or_else(|| Instant::now() + RESPONSE_TIMEOUT);
-            let event = tokio::select! {
-                event = timeout_at(deadline, events.next()) => event,
+            tokio::select! {
+                event = events.next() => {
+                    let Some(event) = event? else { return Ok(()) };
+                    self.apply(event, position);
+                    self.publish(position);
+                }
                 object = &mut fitting => {
                     fitting = self.fetch_fitting().boxed();
                     self.set(T::key(&object), self.retain(object));
-                    continue;
-                }
-                fetched = &mut next_checkpoint, if quiet_at.is_some() && checkpoint.is_none() => {
-                    next_checkpoint = self.fetch_checkpoint().boxed();
-                    checkpoint = fetched;
-                    continue;
-                }
-            };
-
-            match event {
-                Ok(event) => {
-                    let Some(event) = event? else { return Ok(()) };
-                    self.watcher.lags().begin(kind);
-                    self.apply(event, position);
-                    if let Some(reached) = checkpoint.take_if(|it| it.is_reached(position)) {
-                        self.watcher.lags().advance(kind, reached.time);
-                    }
-                    quiet_at = Some(Instant::now() + QUIET_PERIOD);
-                }
-                Err(_) if events.has_partial_event() => {
-                    quiet_at = Some(Instant::now() + QUIET_PERIOD);
-                }
-                Err(_) => {
-                    self.watcher.lags().end(kind);
-                    next_checkpoint = self.fetch_checkpoint().boxed();
-                    checkpoint = None;
-                    quiet_at = None;
                 }
             }
         }
@@ -244,14 +210,6 @@ impl<T: Retained> Mirror<T> {
         let (namespace, name) = key;
         tracing::warn!(kind, %namespace, %name, %error, "skipped an object");
         item.into_placeholder(error.to_string())
-    }
-
-    /// Waits for an interval, and then returns how far the API server is.
-    async fn fetch_checkpoint(&self) -> Option<Checkpoint> {
-        sleep(CHECKPOINT_INTERVAL).await;
-        let time = Instant::now();
-        let fetched = timeout(REQUEST_TIMEOUT, self.collection.latest_version()).await;
-        Some(Checkpoint { time, resource_version: fetched.ok()?.ok()? })
     }
 
     /// Waits until an omitted object fits, and fetches it. If it has changed, the watch delivers it instead.

@@ -93,6 +93,7 @@ fn watcher_for(router: Router) -> Watcher {
     Watcher {
         usage: Default::default(),
         lags: Arc::default(),
+        positions: watch::Sender::default(),
         client: Client::new(router, "default"),
         placement: Arc::new(Placement::new(Role::Global, "mesh-system".to_owned(), &[])),
         cluster: watch::Sender::default(),
@@ -209,42 +210,84 @@ async fn unusual_json_fails_no_list_or_watch() {
     }
 }
 
-/// Watches pods for half a minute, of which ten change each second. The watch sends one change at each `interval`.
-async fn watch_busy_pods(interval: Duration) -> Watcher {
-    let started = Instant::now();
-    let respond = move |uri: Uri| async move {
+/// Returns a zone's watcher, whose probes get the resource version 9, and whose watches deliver that after `delay`.
+fn probing_watcher(
+    tasks: &mut JoinSet<Infallible>,
+    probe_status: StatusCode,
+    delay: Duration,
+) -> Watcher {
+    let arrival = Instant::now() + delay;
+    let respond = move |method: http::Method, uri: Uri| async move {
+        let object = json!({"metadata": {"name": "own", "resourceVersion": "9"}});
+        if method == http::Method::PATCH {
+            return (probe_status, Json(object)).into_response();
+        }
         if !uri.query().is_some_and(|query| query.contains("watch=true")) {
-            let version = (started.elapsed().as_millis() / 100).to_string();
-            let list = json!({"metadata": {"uid": "1", "resourceVersion": version}, "items": []});
+            let list = json!({"metadata": {"uid": "1", "resourceVersion": "7"}, "items": []});
             return Json(list).into_response();
         }
 
-        let events = stream::iter(1_u32..).then(move |version| async move {
-            tokio::time::sleep_until(started + interval * version).await;
-            let metadata = json!({"name": "busy", "resourceVersion": version.to_string()});
-            let event = json!({"type": "MODIFIED", "object": {"metadata": metadata}});
-            io::Result::Ok(format!("{event}\n"))
+        let event = stream::once(async move {
+            tokio::time::sleep_until(arrival).await;
+            io::Result::Ok(format!("{}\n", json!({"type": "MODIFIED", "object": object})))
         });
-        Response::new(Body::from_stream(events))
+        Response::new(Body::from_stream(event.chain(stream::pending())))
     };
-    let watcher = watcher_for(Router::new().fallback(respond));
 
-    let pods = Collection::new(&watcher.client, Type::core("Pod"), "");
-    let watch = Mirror::new(&watcher, pods, |cluster| &mut cluster.pods).run();
-    tokio::time::timeout(Duration::from_secs(30), watch).await.unwrap_err();
+    let mut watcher = watcher_for(Router::new().fallback(respond));
+    Arc::make_mut(&mut watcher.placement).pod_name = Some("own".to_owned());
+    let all = |kind| Collection::new(&watcher.client, Type::core(kind), "");
+    tasks.spawn(Mirror::new(&watcher, all("Pod"), |cluster| &mut cluster.pods).run());
+    tasks.spawn(Mirror::new(&watcher, all("Service"), |cluster| &mut cluster.services).run());
     watcher
 }
 
 #[tokio::test(start_paused = true)]
-async fn busy_watch_is_reported_only_if_it_falls_behind() {
-    let current = watch_busy_pods(Duration::from_millis(100)).await;
-    assert!(!current.misses_workloads());
-    assert_eq!(current.problem(), None);
+async fn silent_watch_is_not_current_until_the_probe_arrives() {
+    let mut tasks = JoinSet::new();
+    let watcher = probing_watcher(&mut tasks, StatusCode::OK, Duration::from_secs(30));
+    let catch_up = watcher.catch_up();
+    tokio::pin!(catch_up);
 
-    let behind = watch_busy_pods(Duration::from_millis(200)).await;
-    assert!(behind.misses_workloads());
-    let problem = behind.problem().unwrap();
-    assert!(problem.starts_with("its watch of Pod on Kubernetes is "), "{problem}");
+    tokio::time::timeout(Duration::from_secs(29), &mut catch_up).await.unwrap_err();
+    assert!(watcher.is_behind());
+    assert!(watcher.problem().unwrap().contains("at least 29 s behind"));
+
+    tokio::time::timeout(Duration::from_secs(5), catch_up).await.unwrap();
+    assert!(!watcher.is_behind());
+    assert_eq!(watcher.problem(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_probe_is_reported_and_holds_nothing_back() {
+    let mut tasks = JoinSet::new();
+    let watcher = probing_watcher(&mut tasks, StatusCode::FORBIDDEN, Duration::from_secs(30));
+    tokio::time::timeout(Duration::from_secs(1), watcher.catch_up()).await.unwrap();
+    assert!(watcher.problem().unwrap().contains("status 403"));
+}
+
+#[test]
+fn list_is_decoded_as_it_arrives_and_only_if_it_is_complete() {
+    let items = [vec![1; 300], vec![2; 5]];
+    let list = [field(1, &field(2, b"7")), field(2, &items[0]), field(2, &items[1])].concat();
+    let response = [b"k8s\0".to_vec(), field(1, b"types"), field(2, &list), field(3, b"")].concat();
+
+    let decode = |bytes: &[u8]| {
+        let mut decoder = crate::protobuf::ListDecoder::default();
+        let mut items = Vec::new();
+        for byte in bytes {
+            decoder.extend(&[*byte]);
+            items.extend(decoder.next_item().unwrap());
+        }
+        decoder.finish().map(|version| (version, items))
+    };
+    let (version, decoded) = decode(&response).unwrap();
+    assert_eq!(version, "7");
+    assert_eq!(decoded, items);
+
+    for length in 0..response.len() - 2 {
+        assert!(decode(&response[..length]).is_err(), "{length}");
+    }
 }
 
 /// Encodes a length-delimited protobuf field.

@@ -5,10 +5,10 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use higuma_policy::services::ServiceKind;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::tags::{self, TagContext};
-use super::{Report, address, count_values, meta, metrics};
+use super::{Report, address, meta, metrics};
 use crate::spec::{
     BackendRef, Dataplane, Inbound, Networking, Outbound, PROTOCOL_TAG, ProbeSettings, Probes,
 };
@@ -16,9 +16,6 @@ use crate::violation::path;
 
 /// Maximum number of inbounds per proxy. Each adds a listener, a certificate SAN and a service.
 const MAX_INBOUNDS: usize = Inbound::MAX_PER_PROXY;
-
-/// Enough for about 5,000 outbounds. The other proxies of a zone wait while it validates one Dataplane.
-const MAX_VALUES: usize = 25_000;
 
 /// Maximum number of probe endpoints.
 const MAX_PROBES: usize = 128;
@@ -28,18 +25,6 @@ const INVALID_PORT: &str = "port must be in the range [1, 65535]";
 /// are useless.
 const PROBE_DURATIONS: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(3600);
-
-/// Counts unknown fields too, because a zone keeps the document of a connected proxy as it was sent.
-pub(super) fn check_size(spec: &Map<String, Value>) -> Result<(), String> {
-    let values: usize = spec.values().map(count_values).sum();
-    if values <= MAX_VALUES {
-        return Ok(());
-    }
-    Err(format!(
-        "the Dataplane has {values} values; at most {MAX_VALUES} are allowed: list fewer outbounds, \
-         reachableServices or reachableBackends"
-    ))
-}
 
 pub(super) fn check(dataplane: &Dataplane, spec: &Value, report: &mut Report) {
     if spec.get("networking").is_none() {

@@ -64,14 +64,6 @@ pub(crate) struct Validation {
 pub(crate) fn run(document: &Document, strict: bool) -> Validation {
     let mut report = Report::default();
     meta::check(document, &mut report.violations);
-    if document.kind == Kind::Dataplane
-        && let Err(reason) = dataplane::check_size(&document.spec)
-    {
-        report.reject("networking", reason);
-        let spec = Spec::Json("{}".into());
-        return Validation { violations: report.violations, warnings: report.warnings, spec };
-    }
-
     let parsed = schema::parse_typed(document.kind, &document.spec, SpecSource::User);
     let spec = match (document.kind, parsed) {
         (_, Some(parsed)) => check_typed(document.kind, parsed, strict, &mut report),

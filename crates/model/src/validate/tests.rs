@@ -666,15 +666,3 @@ fn warns_that_kafka_is_proxied_as_tcp() {
              plain TCP"],
     );
 }
-
-#[test]
-fn dataplane_has_a_limited_number_of_values() {
-    let check_with = |unknown: usize| {
-        let settings = json!({"reachableServices": vec!["a"; 15_000], "unknown": vec![0; unknown]});
-        let networking = json!({"address": "10.0.0.1", "transparentProxying": settings});
-        check(&parse(json!({"type": "Dataplane", "name": "n", "networking": networking})), false)
-    };
-    check_with(9_995).unwrap();
-    let violations = check_with(9_996).unwrap_err();
-    assert!(violations[0].reason.contains("has 25001 values; at most 25000"), "{violations:?}");
-}

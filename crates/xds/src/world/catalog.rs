@@ -25,17 +25,27 @@ const COPIED_INSTANCES_PER_MESH: usize = 128_000;
 const MIN_COPIED_INSTANCES: usize = 512;
 
 /// Each port keeps its own list of instances, and one owner can decide both numbers. An instance can always
-/// belong to this many ports, and the instances of a mesh share the further ones.
-const GUARANTEED_PORTS: usize = 16;
-const MAX_EXTRA_PORTS: usize = 100_000;
+/// belong to some ports, and the instances of a mesh share the further ones.
+const MAX_EXTRA_PORTS: usize = 32_000;
+/// Other namespaces can use up the further ports. The quotas of a namespace allow it only a hundred.
+const GUARANTEED_PORTS_OF_POD: usize = 16;
+/// A token can register tens of thousands of instances, and all meshes wait while they are indexed.
+const GUARANTEED_PORTS_OF_VM: usize = 2;
 
 /// An inbound that too many ports select.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "some ports of MeshServices are rejected, because too many inbounds of the mesh are selected by more \
-     than {GUARANTEED_PORTS} each: remove some, then restart the proxy"
+     than {GUARANTEED_PORTS_OF_VM} each, or {GUARANTEED_PORTS_OF_POD} for a pod: remove some, then restart the proxy"
 )]
 pub(super) struct TooManyPorts;
+
+/// The ports that an instance belongs to.
+#[derive(Debug, Clone)]
+pub(super) struct JoinedPorts {
+    ports: Vec<Arc<str>>,
+    guaranteed: usize,
+}
 
 /// The resources, indexed by what refers to them and by what they select.
 #[derive(Debug, Clone, Default)]
@@ -229,6 +239,13 @@ impl Catalog {
     }
 }
 
+/// An instance, and the ports of one MeshService that lead to it.
+struct Selected<'a> {
+    id: InstanceId,
+    instance: Instance,
+    ports: Vec<&'a Arc<str>>,
+}
+
 fn is_part(service: &ServiceMeta, labels: &Tags) -> bool {
     service.kind == ServiceKind::MeshService && !labels.is_empty() && service.has_labels(labels)
 }
@@ -267,10 +284,16 @@ impl MeshWorld {
         if self.catalog.resources.is_empty() {
             return BTreeSet::new();
         }
-        let limit = GUARANTEED_PORTS + MAX_EXTRA_PORTS - self.extra_ports;
+        let limit = self.guaranteed_ports(&instance.dataplane) + MAX_EXTRA_PORTS - self.extra_ports;
         self.with_inbound((id, instance), |proxy, inbound| {
             self.catalog.selecting(proxy, inbound, limit)
         })
+    }
+
+    fn guaranteed_ports(&self, dataplane: &Key) -> usize {
+        let stored = self.labels.get(dataplane);
+        let is_pod = stored.is_some_and(|stored| stored.labels.contains_key(labels::POD_UID));
+        if is_pod { GUARANTEED_PORTS_OF_POD } else { GUARANTEED_PORTS_OF_VM }
     }
 
     /// Adds an instance to a port of a MeshService.
@@ -280,8 +303,11 @@ impl MeshWorld {
         id: &InstanceId,
         instance: &Instance,
     ) -> Result<(), TooManyPorts> {
-        let ports = self.ports_by_instance.entry(id.clone()).or_default();
-        if ports.len() >= GUARANTEED_PORTS {
+        let guaranteed = self.guaranteed_ports(&instance.dataplane);
+        let entry = self.ports_by_instance.entry(id.clone());
+        let JoinedPorts { ports, guaranteed } =
+            entry.or_insert_with(|| JoinedPorts { ports: Vec::new(), guaranteed });
+        if ports.len() >= *guaranteed {
             if self.extra_ports == MAX_EXTRA_PORTS {
                 return Err(TooManyPorts);
             }
@@ -295,20 +321,20 @@ impl MeshWorld {
 
     /// Forgets and returns the ports that an instance has joined.
     pub(super) fn take_ports(&mut self, id: &InstanceId) -> Vec<Arc<str>> {
-        let ports = self.ports_by_instance.remove(id).unwrap_or_default();
-        self.extra_ports -= ports.len().saturating_sub(GUARANTEED_PORTS);
-        ports
+        let Some(joined) = self.ports_by_instance.remove(id) else { return Vec::new() };
+        self.extra_ports -= joined.ports.len().saturating_sub(joined.guaranteed);
+        joined.ports
     }
 
     /// Removes all members of a port.
     pub(super) fn clear_port(&mut self, port: &Arc<str>) {
         let Some(members) = self.members.remove(port) else { return };
         for id in members.instances.keys() {
-            if let Some(ports) = self.ports_by_instance.get_mut(id)
+            if let Some(JoinedPorts { ports, guaranteed }) = self.ports_by_instance.get_mut(id)
                 && let Some(index) = ports.iter().position(|joined| joined == port)
             {
                 ports.swap_remove(index);
-                self.extra_ports -= usize::from(ports.len() >= GUARANTEED_PORTS);
+                self.extra_ports -= usize::from(ports.len() >= *guaranteed);
             }
         }
     }
@@ -320,32 +346,50 @@ impl MeshWorld {
     ) -> Result<(), TooManyPorts> {
         let Backing::Local(selector) = &resource.backing else { return Ok(()) };
         let service = selector.dataplane_tags.as_ref().and_then(|tags| tags.get(SERVICE_TAG));
-        let candidates: Vec<Members> = match service {
-            Some(service) => self.members.get(service.as_str()).cloned().into_iter().collect(),
-            None => {
-                let by_tag =
-                    self.members.iter().filter(|(name, _)| self.catalog.port(name).is_none());
-                by_tag.map(|(_, members)| members.clone()).collect()
-            }
+        let candidates: Vec<Key> = match service {
+            Some(service) => self.dataplanes_for(service).cloned().collect(),
+            None => self.dataplanes.keys().cloned().collect(),
         };
 
         let mut result = Ok(());
-        for (id, instance) in candidates.iter().flat_map(|members| &members.instances) {
-            // This rules out most instances without a lookup of their Dataplanes.
-            if selector.dataplane_tags.as_ref().is_some_and(|tags| !includes(&instance.tags, tags))
-            {
-                continue;
-            }
-
-            let select = |proxy: &Proxy<'_>, at: &Inbound<'_>| targeting(resource, proxy, at);
-            for port in self.with_inbound((id, instance), select) {
-                if let Err(error) = self.join_port(port, id, instance) {
-                    result = Err(error);
-                    break;
-                }
+        for key in &candidates {
+            for Selected { id, instance, ports } in self.selected_instances(resource, key) {
+                let joined = ports.iter().try_for_each(|port| self.join_port(port, &id, &instance));
+                result = result.and(joined);
             }
         }
         result
+    }
+
+    /// Returns the instances of one Dataplane that the ports of a MeshService lead to.
+    fn selected_instances<'a>(
+        &self,
+        resource: &'a ServiceResource,
+        key: &Key,
+    ) -> Vec<Selected<'a>> {
+        let Some(dataplane) = self.dataplanes.get(key) else { return Vec::new() };
+        let proxy = self.proxy("", key, dataplane);
+
+        let mut selected = Vec::new();
+        for (index, (own, stored)) in
+            proxy.inbounds.iter().zip(&dataplane.networking.inbound).enumerate()
+        {
+            // This rules out most inbounds without a lookup of their instances.
+            if !resource.ports.iter().any(|port| port.spec.targets(own)) {
+                continue;
+            }
+
+            let id = (key.clone(), index);
+            let members = self.members.get(stored.service());
+            let Some(instance) = members.and_then(|members| members.instances.get(&id)) else {
+                continue;
+            };
+            let ports = targeting(resource, &proxy, &Inbound { tags: &instance.tags, ..*own });
+            if !ports.is_empty() {
+                selected.push(Selected { id, instance: Instance::clone(instance), ports });
+            }
+        }
+        selected
     }
 
     /// Recomputes the members of those `services` that have no Dataplanes of their own.

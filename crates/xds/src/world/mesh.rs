@@ -14,7 +14,7 @@ use higuma_policy::{BackendName, Labels, MeshContext, Policies, Protocol, Proxy,
 use imbl::{OrdMap, OrdSet};
 
 use super::ServiceUpdate;
-use super::catalog::Catalog;
+use super::catalog::{Catalog, JoinedPorts};
 use super::scope::{Callers, RouteReach, Scope};
 use super::service::{InstanceId, Members, Service, ServiceFacts};
 use crate::proxy::Problem;
@@ -56,7 +56,7 @@ pub(crate) struct MeshWorld {
     pub(super) services: OrdMap<Arc<str>, Arc<Service>>,
     pub(super) members: OrdMap<Arc<str>, Members>,
     /// The ports of MeshServices that each local instance belongs to, if there are any.
-    pub(super) ports_by_instance: OrdMap<InstanceId, Vec<Arc<str>>>,
+    pub(super) ports_by_instance: OrdMap<InstanceId, JoinedPorts>,
     /// How many of those exceed what each instance is guaranteed.
     pub(super) extra_ports: usize,
     /// The generated hosts that exceed what each service is guaranteed.

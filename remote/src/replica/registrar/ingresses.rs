@@ -1,6 +1,7 @@
 //! Registration of the zone's ingresses.
 
 use higuma_model::spec::{AvailableService, ZoneIngress};
+use higuma_model::{Key, Labels, Metric, Operation};
 use higuma_xds::{World, available_services};
 
 use super::plan::Planner;
@@ -32,13 +33,26 @@ impl Planner<'_> {
         }
     }
 
+    /// Each ingress fit the quota when its stream opened, but together they may not.
+    fn has_room_for(&self, key: &Key, labels: &Labels, ingress: &ZoneIngress) -> bool {
+        let Ok(draft) = self.role.labeled_draft(key.clone(), labels, ingress) else { return false };
+        let charged =
+            self.snapshot.charge(self.context.quotas, &self.role.owner(), &[Operation::Put(draft)]);
+        !charged.is_err_and(|error| error.metric == Metric::Ingresses)
+    }
+
     fn register_ingress(&mut self, proxy: &ConnectedProxy, services: &[AvailableService]) {
         let document = proxy.verified.document().unpack();
         match serde_json::from_value::<ZoneIngress>(document.spec.into()) {
             Ok(mut ingress) => {
                 ingress.zone = self.role.zone().map_or_else(String::new, |zone| zone.to_string());
+                let key = proxy.verified.key();
+                if !self.is_registered(key) && !self.has_room_for(key, &document.labels, &ingress) {
+                    return;
+                }
+
                 ingress.available_services = services.to_vec();
-                self.put_labeled(proxy.verified.key().clone(), &document.labels, &ingress);
+                self.put_labeled(key.clone(), &document.labels, &ingress);
             }
             Err(error) => {
                 tracing::warn!(name = proxy.verified.document().name(), %error, "failed to decode ingress")

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::input::{Dependencies, Input};
 use super::presence::format_stream_id;
 use super::rates::{ChangeRates, Turns};
-use crate::leader::services::UnusedServices;
+use crate::leader::services::{ServiceRetries, UnusedServices};
 use crate::leader::vips::{AllocationInputs, UnclaimedNames};
 use crate::replica::connected::{ConnectedProxy, ProxyTable};
 use crate::replica::health;
@@ -44,6 +44,7 @@ pub(crate) struct PlannerState {
     /// `None` if the services changed since allocation last ran.
     pub(crate) settled_vips: Option<AllocationInputs>,
     pub(crate) unused_services: UnusedServices,
+    pub(crate) service_retries: ServiceRetries,
     /// Whether the last plan could not generate all MeshServices.
     pub(crate) omits_services: bool,
     pub(crate) absences: Absences,
