@@ -9,6 +9,7 @@ mod rules;
 
 pub(crate) use entry::{decode, encode, encode_for_owner};
 pub(crate) use ingress::{filter_ingress, retain_allowed_services};
+pub(crate) use rules::name_and_mesh;
 pub use rules::{Direction, MAX_NAME_BYTES, NameError, entry_name, split_entry_name};
 
 #[cfg(test)]

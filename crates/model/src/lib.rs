@@ -93,6 +93,6 @@ pub use transaction::{
     MAX_ENTRY_BYTES, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Operation, Outcome, ReplacedStore,
     RequestId, SyncBatch, Transaction, WriteOptions,
 };
-pub use validate::{ValidatedSpec, check, count_values, is_dns_label};
+pub use validate::{ValidatedSpec, check, count_values, escape_dots, is_dns_label, unescape_dots};
 pub use violation::{MAX_VIOLATIONS, Violation};
 pub use warnings::{change_warnings, plan_warnings, unmatched_references};

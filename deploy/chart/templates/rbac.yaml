@@ -76,3 +76,25 @@ metadata: {name: higuma-{{ $name }}, namespace: {{ $namespace }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: higuma-{{ $name }}}
 subjects: [{kind: ServiceAccount, name: higuma-{{ $name }}, namespace: {{ $namespace }}}]
 {{- end }}
+{{- /* Any pod can fill the API server's priority level for service accounts, with requests that it never finishes. */}}
+---
+apiVersion: flowcontrol.apiserver.k8s.io/v1
+kind: PriorityLevelConfiguration
+metadata: {name: {{ $clusterWide }}}
+spec:
+  type: Limited
+  limited: {nominalConcurrencyShares: 20, lendablePercent: 0, limitResponse: {type: Queue, queuing: {queues: 16, handSize: 4, queueLengthLimit: 100}}}
+---
+apiVersion: flowcontrol.apiserver.k8s.io/v1
+kind: FlowSchema
+metadata: {name: {{ $clusterWide }}}
+spec:
+  priorityLevelConfiguration: {name: {{ $clusterWide }}}
+  matchingPrecedence: 1000
+  distinguisherMethod: {type: ByUser}
+  rules:
+    - subjects:
+        - {kind: ServiceAccount, serviceAccount: {name: higuma-control-plane, namespace: {{ $namespace }}}}
+        - {kind: ServiceAccount, serviceAccount: {name: higuma-injector, namespace: {{ $namespace }}}}
+      resourceRules: [{verbs: ["*"], apiGroups: ["*"], resources: ["*"], namespaces: ["*"], clusterScope: true}]
+      nonResourceRules: [{verbs: ["*"], nonResourceURLs: ["*"]}]

@@ -221,11 +221,11 @@ impl ValidatedBatch {
     }
 
     fn reject(&mut self, type_name: &str, entry: &Entry, reason: &str) {
-        let (name, mesh) = entry.name.rsplit_once('.').unwrap_or((&entry.name, ""));
+        let (name, mesh) = wire::name_and_mesh(&entry.name).unwrap_or((&entry.name, String::new()));
         let truncate = |text: &str| text.chars().take(MAX_REASON_CHARS).collect::<String>();
         self.rejected.push(Verdict {
             r#type: truncate(type_name),
-            mesh: truncate(mesh),
+            mesh: truncate(&mesh),
             name: truncate(name),
             version: truncate(&entry.version),
             reason: truncate(reason),

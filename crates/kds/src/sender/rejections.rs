@@ -41,10 +41,11 @@ impl Rejections {
         }
         for (kind, (entries, removed)) in &batch.by_kind {
             let names = entries.iter().map(|entry| &entry.name).chain(removed);
-            let names: BTreeSet<_> = names.filter_map(|name| name.rsplit_once('.')).collect();
+            let names: BTreeSet<_> =
+                names.filter_map(|name| crate::wire::name_and_mesh(name)).collect();
             self.verdicts.retain(|verdict| {
                 verdict.r#type != kind.name()
-                    || !names.contains(&(verdict.name.as_str(), verdict.mesh.as_str()))
+                    || !names.contains(&(verdict.name.as_str(), verdict.mesh.clone()))
             });
         }
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use higuma_model::resource::labels;
 use higuma_model::{
     Changes, ClusterVersion, Key, Kind, KindInfo, Labels, Owner, Resource, Scope, Snapshot,
-    SyncScope, hashed_name,
+    SyncScope, escape_dots, hashed_name, unescape_dots,
 };
 
 use crate::restriction;
@@ -157,9 +157,9 @@ fn kinds(predicate: impl Fn(&KindInfo) -> bool) -> Vec<Kind> {
     Kind::ALL.into_iter().filter(|kind| predicate(kind.info())).collect()
 }
 
-/// Returns the entry name used in discovery responses: `<name>.<mesh>`.
+/// Returns the entry name used in discovery responses: `<name>.<mesh>`, with `~` for each dot of the mesh.
 pub fn entry_name(direction: &Direction, key: &Key, owner: &Owner) -> String {
-    format!("{}.{}", direction.wire_name(key, owner), key.mesh())
+    format!("{}.{}", direction.wire_name(key, owner), escape_dots(key.mesh()))
 }
 
 /// An invalid entry or resource name.
@@ -181,9 +181,14 @@ pub enum NameError {
 /// # Errors
 /// Fails if the name is malformed or does not match the kind's scope.
 pub fn split_entry_name(kind: Kind, name: &str) -> Result<Key, NameError> {
-    let split = name.rsplit_once('.');
-    let (name, mesh) = split.ok_or_else(|| NameError::Entry(truncate(name)))?;
-    checked_key(kind, mesh, name)
+    let (name, mesh) = name_and_mesh(name).ok_or_else(|| NameError::Entry(truncate(name)))?;
+    checked_key(kind, &mesh, name)
+}
+
+/// Splits an entry name without validating its parts.
+pub(crate) fn name_and_mesh(entry_name: &str) -> Option<(&str, String)> {
+    let (name, mesh) = entry_name.rsplit_once('.')?;
+    Some((name, unescape_dots(mesh)))
 }
 
 pub(super) fn checked_key(kind: Kind, mesh: &str, name: &str) -> Result<Key, NameError> {

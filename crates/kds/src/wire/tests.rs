@@ -262,3 +262,10 @@ fn unknown_policy_fields_are_stored_verbatim() {
     let entry = encode(&to_zone(), &sent).unwrap();
     assert_eq!(decode(&to_zone(), Kind::MeshTimeout, &entry).unwrap().spec, sent.spec);
 }
+
+#[test]
+fn dot_in_a_mesh_does_not_move_a_removal_to_another_mesh() {
+    let key = Key::new(Kind::Secret, "east.b", "b.ca-zone.ca");
+    let name = entry_name(&to_zone(), &key, &Owner::Global);
+    assert_eq!(split_entry_name(Kind::Secret, &name).unwrap(), key);
+}

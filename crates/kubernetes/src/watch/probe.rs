@@ -51,8 +51,6 @@ impl Watcher {
         self.lags().catching_up_since = Some(started);
         self.lags().probe_refusal = None;
 
-        let mut cluster = self.cluster();
-        let is_unavailable = async { cluster.wait_for(|cluster| cluster.is_stale).await.is_ok() };
         let both = async {
             tokio::join!(self.catch_up_with(Probed::Pod), self.catch_up_with(Probed::Service));
             if started.elapsed() >= SETTLE_TIME {
@@ -60,10 +58,25 @@ impl Watcher {
             }
         };
         tokio::select! {
-            _ = is_unavailable => {}
+            () = self.wait_for_outage() => {}
             () = both => {}
         }
         self.lags().catching_up_since = None;
+    }
+
+    /// Asks `/livez`, which is exempt from the API server's flow control, so that being throttled does not count.
+    async fn wait_for_outage(&self) {
+        let mut delays = backoff();
+        loop {
+            sleep(delays.next_delay()).await;
+            let request = http::Request::get("/livez").body(Vec::new());
+            let request = request.expect("invariant: the path is valid");
+            match timeout(REQUEST_TIMEOUT, self.client.request_text(request)).await {
+                Ok(Ok(_)) => {}
+                Ok(Err(kube::Error::Api(status))) if status.code < 500 => {}
+                Ok(Err(_)) | Err(_) => return,
+            }
+        }
     }
 
     async fn catch_up_with(&self, probed: Probed) {
@@ -73,10 +86,6 @@ impl Watcher {
                 Ok(Some(version)) => break version,
                 Ok(None) => return,
                 Err(error) => tracing::debug!(kind = probed.kind(), %error, "probe failed"),
-            }
-            // An outage may not have been noticed yet.
-            if let Ok(Err(_)) = timeout(REQUEST_TIMEOUT, self.fetch_uid()).await {
-                return;
             }
             sleep(delays.next_delay()).await;
         };

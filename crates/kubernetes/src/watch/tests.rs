@@ -259,6 +259,14 @@ async fn silent_watch_is_not_current_until_the_probe_arrives() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn throttled_probe_confirms_nothing() {
+    let mut tasks = JoinSet::new();
+    let watcher = probing_watcher(&mut tasks, StatusCode::TOO_MANY_REQUESTS, Duration::ZERO);
+    watcher.set_stale(true);
+    tokio::time::timeout(RUN_TIME, watcher.catch_up()).await.unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
 async fn refused_probe_is_reported_and_holds_nothing_back() {
     let mut tasks = JoinSet::new();
     let watcher = probing_watcher(&mut tasks, StatusCode::FORBIDDEN, Duration::from_secs(30));

@@ -23,20 +23,34 @@ impl KindSpec for Presence {
 }
 
 impl Presence {
-    /// Returns the key of a proxy's Presence, `SCOPE.NAME`. Assumes that mesh names contain no dot.
+    /// Returns the key of a proxy's Presence, `SCOPE.NAME`, with `~` for each dot of the scope.
     pub fn key(proxy: &Key) -> Key {
-        Key::new(Kind::Presence, "", &format!("{}.{}", proxy.proxy_scope(), proxy.name()))
+        Key::new(
+            Kind::Presence,
+            "",
+            &format!("{}.{}", crate::escape_dots(proxy.proxy_scope()), proxy.name()),
+        )
     }
 
     /// Returns the key of the proxy that a Presence belongs to.
     pub fn proxy(key: &Key) -> Option<Key> {
-        key.name().split_once('.').map(|(scope, name)| Key::proxy(scope, name))
+        key.name()
+            .split_once('.')
+            .map(|(scope, name)| Key::proxy(&crate::unescape_dots(scope), name))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dot_in_a_mesh_causes_no_collision() {
+        for (mesh, name) in [("a.x", "pay"), ("a", "x.pay")] {
+            let proxy = Key::new(Kind::Dataplane, mesh, name);
+            assert_eq!(Presence::proxy(&Presence::key(&proxy)), Some(proxy));
+        }
+    }
 
     #[test]
     fn key_round_trips() {

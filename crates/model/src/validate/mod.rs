@@ -44,6 +44,16 @@ pub fn check(document: &Document, strict: bool) -> Result<ValidatedSpec, Vec<Vio
     Ok(ValidatedSpec { spec: validation.spec, warnings: validation.warnings })
 }
 
+/// Replaces the dots of a mesh's name with `~`, which no name contains, so that a dot can join it to another name.
+pub fn escape_dots(mesh: &str) -> String {
+    mesh.replace('.', "~")
+}
+
+/// Reverses [`escape_dots`].
+pub fn unescape_dots(mesh: &str) -> String {
+    mesh.replace('~', ".")
+}
+
 /// Returns the number of values in a JSON value, including itself.
 pub fn count_values(value: &Value) -> usize {
     let nested: usize = match value {

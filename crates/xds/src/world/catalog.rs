@@ -29,14 +29,16 @@ const MIN_COPIED_INSTANCES: usize = 512;
 const MAX_EXTRA_PORTS: usize = 32_000;
 /// Other namespaces can use up the further ports. The quotas of a namespace allow it only a hundred.
 const GUARANTEED_PORTS_OF_POD: usize = 16;
-/// A token can register tens of thousands of instances, and all meshes wait while they are indexed.
-const GUARANTEED_PORTS_OF_VM: usize = 2;
+/// A token can register tens of thousands of instances, and all meshes wait while they are indexed. So the inbounds of
+/// a proxy on a VM share a number of ports, of which each gets at least the minimum.
+const GUARANTEED_PORTS_OF_VM: usize = 32;
+const MIN_GUARANTEED_PORTS: usize = 2;
 
 /// An inbound that too many ports select.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "some ports of MeshServices are rejected, because too many inbounds of the mesh are selected by more \
-     than {GUARANTEED_PORTS_OF_VM} each, or {GUARANTEED_PORTS_OF_POD} for a pod: remove some, then restart the proxy"
+     than their guaranteed {MIN_GUARANTEED_PORTS} to {GUARANTEED_PORTS_OF_POD}: remove some, then restart the proxy"
 )]
 pub(super) struct TooManyPorts;
 
@@ -293,7 +295,14 @@ impl MeshWorld {
     fn guaranteed_ports(&self, dataplane: &Key) -> usize {
         let stored = self.labels.get(dataplane);
         let is_pod = stored.is_some_and(|stored| stored.labels.contains_key(labels::POD_UID));
-        if is_pod { GUARANTEED_PORTS_OF_POD } else { GUARANTEED_PORTS_OF_VM }
+        if is_pod {
+            return GUARANTEED_PORTS_OF_POD;
+        }
+
+        let inbounds =
+            self.dataplanes.get(dataplane).map_or(0, |spec| spec.networking.inbound.len());
+        (GUARANTEED_PORTS_OF_VM / inbounds.max(1))
+            .clamp(MIN_GUARANTEED_PORTS, GUARANTEED_PORTS_OF_POD)
     }
 
     /// Adds an instance to a port of a MeshService.

@@ -243,6 +243,7 @@ impl Requests {
         Ok(())
     }
 
+    /// Ends the [charge](Self::charge_unstored) once the proxy is stored, and so counts toward a quota.
     pub(crate) fn release_unstored(&mut self) {
         self.document_permit = None;
     }

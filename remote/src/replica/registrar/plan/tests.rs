@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use higuma_model::spec::Dataplane;
 use higuma_model::testing::{dataplane, mesh, snapshot, zone_ingress};
-use higuma_model::{Loopback, Owner, vip};
+use higuma_model::{ClusterVersion, Loopback, Owner, vip};
 
 use super::*;
 use crate::replica::connected::Membership;
@@ -18,6 +18,7 @@ struct Fixture {
     state: PlannerState,
     start: Instant,
     rejected: BTreeSet<Key>,
+    cluster_version: ClusterVersion,
 }
 
 impl Fixture {
@@ -29,6 +30,7 @@ impl Fixture {
             state: PlannerState::default(),
             start: Instant::now(),
             rejected: BTreeSet::new(),
+            cluster_version: ClusterVersion::FIRST,
         }
     }
 
@@ -42,7 +44,11 @@ impl Fixture {
 
     /// Plans at `seconds` after the start, and applies the plan.
     fn step(&mut self, seconds: u64, instance: &str) -> Plan {
-        let view = View::new("east", Loopback::Allowed, Arc::new(snapshot(self.resources.clone())));
+        let mut snapshot = snapshot(self.resources.clone());
+        while snapshot.cluster_version() < self.cluster_version {
+            snapshot.upgrade(snapshot.cluster_version().next());
+        }
+        let view = View::new("east", Loopback::Allowed, Arc::new(snapshot));
         let context = PlanContext {
             now: self.start + Duration::from_secs(seconds),
             settled_at: self.start + GRACE,
@@ -451,4 +457,59 @@ fn proxy_over_its_quota_keeps_its_stored_services_current() {
         assert_eq!(inbounds[0]["state"], "NotReady");
         assert_eq!(inbounds[0]["tags"]["quarantine"], tag);
     }
+}
+
+#[test]
+fn ingresses_that_connect_together_stay_within_their_quota() {
+    let mut fixture = Fixture::new();
+    for number in 0..30 {
+        let ingress = zone_ingress(&format!("in-{number}")).address("127.0.0.1", 10_001 + number);
+        let document = ingress.document();
+        let key = document.key();
+        fixture.connected.insert(key, ConnectedProxy::new(1, "i", document, Timestamp(1_000)));
+    }
+    fixture.step(0, "cp");
+    fixture.step(1, "cp");
+
+    // A zone keeps an eighth of its 24 in reserve.
+    let stored = fixture.resources.iter().filter(|stored| stored.key.kind() == Kind::ZoneIngress);
+    assert_eq!(stored.count(), 21);
+}
+
+/// Returns a mesh whose MeshServices each select 1,500 services, and lack their identities.
+fn mesh_with_broad_services(name: &str, count: usize) -> Vec<Resource> {
+    let mut resources = vec![mesh(name).resource(Owner::Global, 1)];
+    for number in 0..1_500 {
+        let service = format!("s{number}");
+        let proxy = dataplane(&service).mesh(name).tag(SERVICE_TAG, &service).inbound(80);
+        resources.push(proxy.resource(Owner::zone("east"), 1));
+    }
+
+    let selector = serde_json::json!({"dataplaneTags": {"kuma.io/zone": "east"}});
+    let spec = serde_json::json!({"selector": selector, "ports": [{"port": 80}]});
+    for number in 0..count {
+        resources.push(Resource {
+            key: Key::new(Kind::MeshService, name, &format!("broad-{number}")),
+            spec: higuma_model::Spec::Json(spec.to_string().into()),
+            ..mesh(name).resource(Owner::zone("east"), 1)
+        });
+    }
+    resources
+}
+
+#[test]
+fn meshes_take_turns_to_complete_large_mesh_services() {
+    let mut fixture = Fixture::new();
+    fixture.cluster_version = Kind::MeshService.info().since;
+    fixture.resources =
+        [mesh_with_broad_services("a", 5), mesh_with_broad_services("b", 1)].concat();
+
+    let mut meshes_in_next_plan = || {
+        let plan = fixture.step(0, "cp");
+        let keys = plan.operations.iter().filter_map(super::super::key);
+        let services = keys.filter(|key| key.kind() == Kind::MeshService);
+        Vec::from_iter(services.map(|key| key.mesh().to_owned()))
+    };
+    assert_eq!(meshes_in_next_plan(), ["a", "a", "a", "b"]);
+    assert_eq!(meshes_in_next_plan(), ["a", "a"]);
 }
