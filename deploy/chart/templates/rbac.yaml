@@ -76,8 +76,8 @@ metadata: {name: higuma-{{ $name }}, namespace: {{ $namespace }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: higuma-{{ $name }}}
 subjects: [{kind: ServiceAccount, name: higuma-{{ $name }}, namespace: {{ $namespace }}}]
 {{- end }}
-{{- /* Any pod can fill the API server's priority level for service accounts, with requests that it never finishes. */}}
 ---
+# Any pod can fill the API server's priority level for service accounts, with requests that it never finishes.
 apiVersion: flowcontrol.apiserver.k8s.io/v1
 kind: PriorityLevelConfiguration
 metadata: {name: {{ $clusterWide }}}
