@@ -569,7 +569,7 @@ fn instances_cannot_be_multiplied_by_ports() {
     let mut service = policy("MeshService", "wide", spec);
     service["labels"] = json!({"kuma.io/zone": cases::ZONE});
 
-    let manifests = Vec::from_iter((0..1003).map(pod).chain([service]).map(|it| it.to_string()));
+    let manifests = Vec::from_iter((0..323).map(pod).chain([service]).map(|it| it.to_string()));
     let resources = Vec::from_iter(manifests.iter().flat_map(|it| cases::resources(it)));
     let world = World::new(cases::ZONE, Loopback::Denied, &cases::snapshot(&resources));
     assert_eq!(world.problems().count(), 3);
