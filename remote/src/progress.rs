@@ -110,7 +110,7 @@ impl rest::Progress for LocalProgress {
                 drop(proxies);
                 return self.peer_proxy_progress(key);
             };
-            let applied = proxies.applied(proxy);
+            let applied = proxies.applied(key);
             Some(ProxyProgress {
                 version: applied.map_or(0, |applied| policy_version(&self.zone.role, applied)),
                 up_to_date: applied.is_some_and(|applied| applied.local >= local),
@@ -206,25 +206,20 @@ fn policy_version(role: &Role, versions: Versions) -> u64 {
 pub(crate) fn report(role: &Role, snapshot: &Snapshot, proxies: &Proxies) -> ZoneReport {
     let upstream = snapshot.upstream();
     let received = policy_version(role, Versions::from_snapshot(snapshot));
-    let applied = |proxy: &AckState| {
-        proxies.applied(proxy).map_or(0, |applied| policy_version(role, applied))
-    };
+    let applied =
+        |key: &Key| proxies.applied(key).map_or(0, |applied| policy_version(role, applied));
     let mut behind: Vec<(&Key, &AckState)> =
-        proxies.behind().filter(|(_, proxy)| applied(proxy) < received).collect();
-    behind.sort_by_key(|(_, proxy)| applied(proxy));
-    let current = proxies.faulty().filter(|(_, proxy)| applied(proxy) >= received);
+        proxies.behind().filter(|(key, _)| applied(key) < received).collect();
+    behind.sort_by_key(|(key, _)| applied(key));
+    let current = proxies.faulty().filter(|(key, _)| applied(key) >= received);
     let mut listed = Vec::from_iter(behind.iter().copied().chain(by_fault(current)));
     truncate_fairly(&mut listed, |(key, proxy)| LaggardGroup::new(key.mesh(), proxy.main_fault()));
     let laggards = listed.into_iter().map(|(key, proxy)| Laggard {
         mesh: key.mesh().to_owned(),
         name: key.name().to_owned(),
-        version: applied(proxy),
+        version: applied(key),
         reason: proxy.main_fault().to_owned(),
     });
-    let min_applied = match proxies.len() {
-        0 => received,
-        _ => policy_version(role, proxies.dispatched()).min(received),
-    };
     // Most proxies skip the same resources.
     let mut seen = BTreeSet::new();
     let skipped = proxies.faulty().flat_map(|(_, proxy)| &proxy.skipped.listed);
@@ -237,6 +232,7 @@ pub(crate) fn report(role: &Role, snapshot: &Snapshot, proxies: &Proxies) -> Zon
 
     let mesh_versions =
         proxies.mesh_versions(|versions| policy_version(role, versions).min(received));
+    let min_applied = if proxies.len() == 0 { received } else { mesh_versions.lowest() };
 
     ZoneReport {
         mesh_versions: mesh_versions.0,
@@ -245,7 +241,7 @@ pub(crate) fn report(role: &Role, snapshot: &Snapshot, proxies: &Proxies) -> Zon
         zone: role.zone().map_or_else(String::new, |zone| zone.to_string()),
         cluster_id: upstream.map_or_else(String::new, |upstream| upstream.cluster.to_string()),
         received,
-        version: behind.first().map_or(min_applied, |(_, proxy)| applied(proxy)),
+        version: min_applied,
         proxies: u32::try_from(proxies.len()).unwrap_or(u32::MAX),
         laggards: laggards.collect(),
         behind: u32::try_from(behind.len()).unwrap_or(u32::MAX),
@@ -367,7 +363,8 @@ mod tests {
 
     /// Builds acks from `(name, version, fault)` tuples. Version `last` affects all proxies.
     fn acks(proxies: &[(&str, u64, &str)], last: u64) -> Acks {
-        let (acks, at) = (Acks::new(), |version| Versions { owner: version, local: version });
+        let acks = Acks::new();
+        let at = |version| Versions { owner: version, local: version, merges: 0 };
         for (name, version, fault) in proxies {
             let faults = Some((*fault).to_owned()).filter(|fault| !fault.is_empty());
             acks.record(
@@ -379,7 +376,7 @@ mod tests {
             );
         }
         let keys: Vec<Key> = proxies.iter().map(|(name, ..)| key(name)).collect();
-        acks.dispatch(&keys, at(last));
+        acks.dispatch(&keys, &at(last).into());
         acks
     }
 

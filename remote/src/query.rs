@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
 use crate::leader::global::GlobalSync;
+use crate::view::View;
 use crate::zone::Zone;
 
 /// The part of a query's timeout that is left after the other replicas have had their time.
@@ -231,9 +232,19 @@ async fn health(zone: &Zone) -> ZoneHealth {
 async fn index_problem(zone: &Zone) -> Option<String> {
     let stored = zone.store.snapshot().version();
     let mut views = zone.views.clone();
-    timeout(INDEX_TIMEOUT, views.wait_for(|view| view.snapshot.version() >= stored)).await.err()?;
+    let late_part = |view: &View| {
+        let versions = view.versions();
+        if versions.latest.local < stored {
+            return Some("the zone".to_owned());
+        }
+        let (mesh, _) = versions.detached.iter().find(|(_, versions)| versions.local < stored)?;
+        Some(format!("mesh {mesh}"))
+    };
+
+    timeout(INDEX_TIMEOUT, views.wait_for(|view| late_part(view).is_none())).await.err()?;
+    let part = late_part(&views.borrow())?;
     Some(format!(
-        "it has been indexing a change for over {INDEX_TIMEOUT:?}, and updates no proxy meanwhile; \
+        "it has been indexing a change of {part} for over {INDEX_TIMEOUT:?}, and updates none of its proxies meanwhile; \
          `higuma inspect quotas` shows the largest owners"
     ))
 }

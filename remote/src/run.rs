@@ -352,7 +352,7 @@ pub(crate) fn assemble(
     let (views_tx, views) = watch::channel(Arc::new(first));
     let (answers, hosts) = watch::channel(Arc::default());
     let (fanout, acks) = (Fanout::default(), Acks::new());
-    acks.dispatch([], views.borrow().world.versions());
+    acks.dispatch([], &views.borrow().versions());
     if kubernetes.is_some() {
         acks.set_ceiling(higuma_xds::Versions::default());
     }

@@ -127,11 +127,11 @@ impl Zone {
         }
     }
 
-    /// Waits until all proxies in the zone other than `except` have applied version `local`.
+    /// Waits until all other proxies in the zone that can call `except` have applied version `local`.
     pub(crate) async fn wait_all_applied(&self, local: u64, except: &Key) {
         self.acks.wait_all_applied(local, except).await;
         if let Some(replicas) = &self.replicas {
-            while !replicas.all_applied(local) {
+            while !replicas.all_applied(local, except.mesh()) {
                 replicas.poll_peers(&self.store).await;
                 tokio::time::sleep(PEER_POLL_INTERVAL).await;
             }

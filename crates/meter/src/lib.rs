@@ -154,7 +154,7 @@ impl Limits {
 /// Runs `compute` without counting it toward the current [`Limits`]. Something else must bound its cost.
 pub fn exempt<T>(compute: impl FnOnce() -> T) -> T {
     // The exempt part cannot be interrupted, so it must not start needlessly.
-    COUNTERS.with(enforce);
+    poll();
     let Some(mut suspended) = set_current(None) else { return compute() };
 
     let before = Usage::now();
@@ -236,6 +236,11 @@ pub fn charge(steps: usize) {
 #[inline]
 pub fn checkpoint() {
     charge(STEPS_PER_VALUE);
+}
+
+/// Checks all limits now, at the cost of a system call. Call it where one iteration can take milliseconds.
+pub fn poll() {
+    COUNTERS.with(enforce);
 }
 
 #[cold]

@@ -73,8 +73,9 @@ async fn advance(zone: &Zone, view: &View, rollouts: &mut Rollouts) -> bool {
     let steps: Vec<_> = view.world.mtls_steps().collect();
     rollouts.update(zone, view, now, |mesh| steps.iter().any(|(due, _)| ***due == *mesh));
     for (mesh, step) in steps {
-        let is_due =
-            rollouts.can_advance(mesh, view, &step, now) && can_sign(zone, view, mesh, &step);
+        let is_due = view.is_indexed(&MtlsProgress::key(mesh))
+            && rollouts.can_advance(mesh, view, &step, now)
+            && can_sign(zone, view, mesh, &step);
         let applied = is_due && write(zone, view, mesh, &step).await;
         is_waiting |= !applied;
     }
@@ -104,6 +105,12 @@ impl Rollouts {
             let (mesh, version) = (progress.key.mesh(), progress.modified_at);
             let previous = self.0.remove(mesh);
             let deadline = previous.as_ref().and_then(|previous| previous.deadline);
+            if !view.is_indexed(&progress.key) {
+                // No proxy has this step yet, so it cannot time out.
+                steps.insert(Arc::from(mesh), Step { version, confirmed_at: None, deadline });
+                continue;
+            }
+
             let mut deadline = has_next_step(mesh).then(|| deadline.unwrap_or(now + ACK_TIMEOUT));
             let mut confirmed_at =
                 previous.filter(|step| step.version == version).and_then(|step| step.confirmed_at);

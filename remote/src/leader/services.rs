@@ -7,12 +7,13 @@ use std::time::Duration;
 use higuma_model::{
     Key, Kind, Labels, MESH_SERVICE_GENERATOR, Operation, QuotaExceeded, Resource, labels,
 };
-use higuma_xds::{Availability, MeshService, ServiceUpdate, World};
+use higuma_xds::{Availability, MeshService, ServiceUpdate};
 use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::vips::RETENTION;
 use crate::replica::registrar::plan::Planner;
+use crate::view::View;
 
 /// The time at which each generated MeshService became unused.
 pub(crate) type UnusedServices = BTreeMap<Key, Instant>;
@@ -47,7 +48,7 @@ fn stored_state(stored: &Resource) -> Option<Availability> {
 
 impl Planner<'_> {
     /// Plans the pending updates, and returns the time at which the next MeshService expires or is due.
-    pub(crate) fn reconcile_services(&mut self, world: &World) -> Option<Instant> {
+    pub(crate) fn reconcile_services(&mut self, view: &View) -> Option<Instant> {
         if self.snapshot.cluster_version() < Kind::MeshService.info().since {
             return None;
         }
@@ -58,10 +59,18 @@ impl Planner<'_> {
         let mut wake_at = None;
 
         // New ones go before retries, and small ones before large ones.
-        let mut updates = Vec::from_iter(world.service_updates());
+        let mut updates = Vec::from_iter(view.world.service_updates());
         updates.sort_by_cached_key(|(key, update)| (retries.get(key).copied(), weight(update)));
 
         for (key, update) in updates {
+            // The update was derived from an earlier version, and would undo a write.
+            if !view.is_indexed(&key) {
+                if let Some(retry_at) = retries.get(&key).filter(|at| now < **at) {
+                    self.state.service_retries.insert(key, *retry_at);
+                }
+                continue;
+            }
+
             let stored = self.snapshot.get(&key);
             let has_mesh = self.snapshot.get(&Key::mesh_resource(key.mesh())).is_some();
             let ServiceUpdate::Put(spec) = update else {

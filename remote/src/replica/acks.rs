@@ -4,7 +4,7 @@
 //! A change is dispatched only to the proxies it affects. All others implicitly count as having
 //! applied it, at no cost per proxy.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use higuma_api::progress::{Laggard, MeshVersions};
@@ -14,6 +14,10 @@ use tokio::sync::watch;
 
 use crate::progress::skipped::SkipList;
 use crate::replica::proxy_index::fingerprint;
+use crate::view::IndexedVersions;
+
+/// Further merges of one mesh are confirmed together with the last of these.
+const MAX_PENDING_MERGES: usize = 8;
 
 /// Acknowledgment state of one proxy.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -37,13 +41,26 @@ impl AckState {
     }
 
     fn is_behind(&self) -> bool {
-        self.applied.is_none_or(|applied| applied.local < self.target.local)
+        self.applied.is_none_or(|applied| position(applied) < position(self.target))
     }
 }
 
-/// Compares local versions, because the global's can decrease when a zone adopts another global.
+/// Orders by local versions, because the global's can decrease when a zone adopts another global.
+fn position(versions: Versions) -> impl Ord {
+    (versions.local, versions.merges)
+}
+
 fn later(a: Option<Versions>, b: Option<Versions>) -> Option<Versions> {
-    a.into_iter().chain(b).max_by_key(|versions| versions.local)
+    a.into_iter().chain(b).max_by_key(|versions| position(*versions))
+}
+
+/// Progress of a detached mesh that an ingress or an egress may not have yet.
+#[derive(Debug, Clone)]
+struct PendingMerge {
+    /// The value of [`Versions::merges`] from which a configuration includes it.
+    number: u64,
+    /// The versions of the mesh in earlier configurations.
+    previous: Versions,
 }
 
 /// All connected proxies.
@@ -56,7 +73,9 @@ pub(crate) struct Proxies {
     /// The fingerprints of all keys.
     pub(crate) connected: BTreeSet<u64>,
     /// All changes up to these versions have been dispatched to the affected proxies.
-    dispatched: Versions,
+    dispatched: IndexedVersions,
+    /// By mesh, oldest first.
+    pending_merges: BTreeMap<Arc<str>, Vec<PendingMerge>>,
     /// No later versions are reported as applied. See [`catch_up`](super::catch_up).
     ceiling: Option<Versions>,
 }
@@ -64,11 +83,6 @@ pub(crate) struct Proxies {
 impl Proxies {
     pub(crate) fn len(&self) -> usize {
         self.by_key.len()
-    }
-
-    /// Returns the versions that the proxies without unacknowledged changes have applied.
-    pub(crate) fn dispatched(&self) -> Versions {
-        self.limit(self.dispatched)
     }
 
     fn limit(&self, versions: Versions) -> Versions {
@@ -80,12 +94,59 @@ impl Proxies {
     }
 
     /// Returns the versions that a proxy has applied, if any.
-    pub(crate) fn applied(&self, proxy: &AckState) -> Option<Versions> {
-        self.acknowledged(proxy).map(|versions| self.limit(versions))
+    pub(crate) fn applied(&self, key: &Key) -> Option<Versions> {
+        self.acknowledged(key).map(|versions| self.limit(versions))
     }
 
-    fn acknowledged(&self, proxy: &AckState) -> Option<Versions> {
-        if proxy.is_behind() { proxy.applied } else { Some(self.dispatched) }
+    fn acknowledged(&self, key: &Key) -> Option<Versions> {
+        let proxy = self.get(key)?;
+        if proxy.is_behind() { proxy.applied } else { Some(self.dispatched.of(key.mesh())) }
+    }
+
+    /// Returns how many merges all ingresses and egresses have applied.
+    fn applied_merges(&self) -> u64 {
+        let shared = self.behind().filter(|(key, _)| key.kind().is_zone_proxy());
+        let merges = shared.map(|(_, proxy)| proxy.applied.map_or(0, |applied| applied.merges));
+        merges.min().unwrap_or(self.dispatched.latest.merges)
+    }
+
+    fn set_dispatched(&mut self, versions: &IndexedVersions) {
+        let before = std::mem::replace(&mut self.dispatched, versions.clone());
+        let number = versions.latest.merges;
+        for (mesh, previous) in before.detached {
+            if versions.of(&mesh) != previous {
+                let pending = self.pending_merges.entry(mesh).or_default();
+                match pending.get_mut(MAX_PENDING_MERGES - 1) {
+                    Some(last) => last.number = number,
+                    None => pending.push(PendingMerge { number, previous }),
+                }
+            }
+        }
+
+        if !self.pending_merges.is_empty() {
+            let applied = self.applied_merges();
+            for pending in self.pending_merges.values_mut() {
+                pending.retain(|merge| merge.number > applied);
+            }
+            self.pending_merges.retain(|_, pending| !pending.is_empty());
+        }
+    }
+
+    /// Returns the meshes that are behind the others in the index, or at an ingress or an egress, with their versions.
+    fn lagging_meshes(&self) -> Vec<(&str, Versions)> {
+        let detached = self.dispatched.detached.iter();
+        let mut lagging = Vec::from_iter(detached.map(|(mesh, versions)| (&**mesh, *versions)));
+        if self.pending_merges.is_empty() {
+            return lagging;
+        }
+
+        let applied = self.applied_merges();
+        for (mesh, pending) in &self.pending_merges {
+            if let Some(missing) = pending.iter().find(|merge| merge.number > applied) {
+                lagging.push((mesh, missing.previous));
+            }
+        }
+        lagging
     }
 
     /// Returns the proxies with unacknowledged changes, in key order.
@@ -111,27 +172,33 @@ impl Proxies {
 
     /// Returns the highest local version that all proxies have applied.
     pub(crate) fn min_applied(&self) -> u64 {
-        let behind =
-            self.behind().map(|(_, proxy)| self.applied(proxy).map_or(0, |applied| applied.local));
-        behind.min().unwrap_or_else(|| self.dispatched().local)
+        self.mesh_versions(|versions| versions.local).lowest()
     }
 
     /// Returns the highest version that the proxies of each mesh have applied, of the store that
     /// `select` chooses.
     pub(crate) fn mesh_versions(&self, select: impl Fn(Versions) -> u64) -> MeshVersions {
-        let mut versions = MeshVersions::new(select(self.dispatched()));
-        for (key, proxy) in self.behind() {
-            versions.lower(key.mesh(), self.applied(proxy).map_or(0, &select));
+        let mut versions = MeshVersions::new(select(self.limit(self.dispatched.latest)));
+        for (mesh, lagging) in self.lagging_meshes() {
+            versions.lower(mesh, select(lagging));
+        }
+        for key in &self.behind {
+            versions.lower(key.mesh(), self.applied(key).map_or(0, &select));
         }
         versions
     }
 
-    /// Returns whether all proxies other than `except` have applied version `local`.
+    /// Returns whether all other proxies that can call `except` have applied version `local`.
     pub(crate) fn all_applied(&self, local: u64, except: &Key) -> bool {
-        let applied =
-            |proxy: &AckState| proxy.applied.is_some_and(|applied| applied.local >= local);
-        let mut behind = self.behind().filter(|(key, _)| *key != except);
-        self.dispatched.local >= local && behind.all(|(_, proxy)| applied(proxy))
+        let can_call = |mesh: &str| {
+            mesh == except.mesh() || mesh == MeshVersions::ALL || except.kind().is_zone_proxy()
+        };
+        let is_current = |versions: Versions| versions.local >= local;
+
+        let mut behind = self.behind().filter(|(key, _)| *key != except && can_call(key.mesh()));
+        is_current(self.dispatched.latest)
+            && behind.all(|(_, proxy)| proxy.applied.is_some_and(is_current))
+            && self.lagging_meshes().into_iter().all(|(mesh, at)| is_current(at) || !can_call(mesh))
     }
 }
 
@@ -160,17 +227,17 @@ impl Acks {
     pub(crate) fn dispatch<'a>(
         &self,
         affected: impl IntoIterator<Item = &'a Key>,
-        versions: Versions,
+        versions: &IndexedVersions,
     ) {
         let mut proxies = self.proxies();
         for key in affected {
             if let Some(mut proxy) = proxies.by_key.get(key).cloned() {
-                proxy.applied = later(proxy.applied, proxies.acknowledged(&proxy));
-                proxy.target = versions;
+                proxy.applied = later(proxy.applied, proxies.acknowledged(key));
+                proxy.target = versions.of(key.mesh());
                 proxies.put(key, proxy);
             }
         }
-        proxies.dispatched = versions;
+        proxies.set_dispatched(versions);
         drop(proxies);
         self.changed.send_replace(());
     }
@@ -201,7 +268,8 @@ impl Acks {
         }) {
             return;
         }
-        let target = previous.map_or(proxies.dispatched, |previous| previous.target);
+        let target =
+            previous.map_or_else(|| proxies.dispatched.of(key.mesh()), |previous| previous.target);
         let proxy =
             AckState { stream, applied, target, faults: faults.clone(), skipped: skipped.clone() };
         proxies.put(key, proxy);
@@ -223,7 +291,7 @@ impl Acks {
         self.changed.send_replace(());
     }
 
-    /// Waits until all proxies other than `except` have applied version `local`.
+    /// Waits until all other proxies that can call `except` have applied version `local`.
     pub(crate) async fn wait_all_applied(&self, local: u64, except: &Key) {
         let mut changed = self.watch();
         while !self.proxies().all_applied(local, except) {
@@ -239,12 +307,53 @@ mod tests {
 
     use super::*;
 
+    fn at(local: u64) -> Versions {
+        Versions { local, ..Versions::default() }
+    }
+
+    #[test]
+    fn detached_mesh_is_confirmed_only_once_the_egress_has_it() {
+        let sidecar = Key::new(Kind::Dataplane, "slow", "web");
+        let egress = Key::new(Kind::ZoneEgress, "", "egress");
+        let acks = Acks::new();
+        let record =
+            |key, versions| acks.record(key, 1, Some(versions), &Arc::default(), &Arc::default());
+        let confirmed = |mesh| acks.proxies().mesh_versions(|versions| versions.local).get(mesh);
+        let merged = |merges| Versions { merges, ..at(100) };
+        let with_slow_mesh = |latest, own| IndexedVersions {
+            latest,
+            detached: imbl::OrdMap::unit("slow".into(), own),
+        };
+
+        acks.dispatch([], &at(3).into());
+        record(&sidecar, at(3));
+        record(&egress, at(3));
+
+        acks.dispatch([], &with_slow_mesh(at(100), at(3)));
+        assert_eq!([confirmed("slow"), confirmed("other")], [3, 100]);
+        assert_eq!(acks.proxies().applied(&sidecar), Some(at(3)));
+        assert!(!acks.proxies().all_applied(100, &sidecar));
+        assert!(acks.proxies().all_applied(100, &Key::new(Kind::Dataplane, "other", "web")));
+
+        for number in 1..=20 {
+            acks.dispatch([&egress], &with_slow_mesh(merged(number), at(10 + number)));
+        }
+        acks.dispatch([&egress], &merged(21).into());
+        assert_eq!([confirmed("slow"), confirmed("other")], [3, 100]);
+
+        record(&egress, merged(2));
+        assert_eq!(confirmed("slow"), 12);
+        record(&egress, merged(20));
+        assert!(confirmed("slow") <= 30);
+        record(&egress, merged(21));
+        assert_eq!(confirmed("slow"), 100);
+    }
+
     #[test]
     fn nothing_is_confirmed_beyond_the_ceiling() {
-        let at = |local| Versions { owner: 0, local };
         let key = Key::new(Kind::Dataplane, "default", "web");
         let acks = Acks::new();
-        acks.dispatch([], at(7));
+        acks.dispatch([], &at(7).into());
         acks.record(&key, 1, Some(at(7)), &Arc::default(), &Arc::default());
 
         for (ceiling, expected) in [(3, 3), (9, 7)] {
@@ -252,26 +361,25 @@ mod tests {
             let proxies = acks.proxies();
             assert_eq!(proxies.min_applied(), expected);
             assert_eq!(proxies.mesh_versions(|versions| versions.local).get("default"), expected);
-            assert_eq!(proxies.applied(proxies.get(&key).unwrap()), Some(at(expected)));
+            assert_eq!(proxies.applied(&key), Some(at(expected)));
         }
     }
 
     #[test]
     fn unaffected_proxy_is_current_immediately() {
-        let at = |local| Versions { owner: 0, local };
         let key = |name: &str| Key::new(Kind::Dataplane, "default", name);
         let (acks, a, b) = (Acks::new(), key("a"), key("b"));
         let applied = |key: &Key| {
             let proxies = acks.proxies();
-            proxies.applied(proxies.get(key).unwrap()).map(|applied| applied.local)
+            proxies.applied(key).map(|applied| applied.local)
         };
-        acks.dispatch([], at(3));
+        acks.dispatch([], &at(3).into());
         for key in [&a, &b] {
             acks.record(key, 1, None, &Arc::default(), &Arc::default());
             assert_eq!(applied(key), None);
             acks.record(key, 1, Some(at(3)), &Arc::default(), &Arc::default());
         }
-        acks.dispatch([&a], at(7));
+        acks.dispatch([&a], &at(7).into());
         assert_eq!((applied(&a), applied(&b)), (Some(3), Some(7)));
         assert!(!acks.proxies().all_applied(7, &b) && acks.proxies().all_applied(7, &a));
         assert!(acks.proxies().all_applied(3, &b), "version 3 is already applied");

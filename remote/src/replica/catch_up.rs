@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_kubernetes::Watcher;
-use higuma_model::Snapshot;
+use higuma_model::{Key, Kind, Snapshot};
 
 use crate::zone::Zone;
 
@@ -18,6 +18,11 @@ pub(crate) async fn run(zone: Arc<Zone>, watcher: Watcher) -> anyhow::Result<()>
     Ok(())
 }
 
+/// Returns whether the effect of a resource depends on the labels of pods. A Mesh has constraints.
+fn selects_proxies(key: &Key) -> bool {
+    key.kind().info().policy.is_some() || matches!(key.kind(), Kind::Mesh | Kind::MeshIdentity)
+}
+
 async fn raise_ceiling(zone: &Zone, watcher: &Watcher) {
     let mut views = zone.views.clone();
     let mut confirmed: Option<Arc<Snapshot>> = None;
@@ -27,9 +32,8 @@ async fn raise_ceiling(zone: &Zone, watcher: &Watcher) {
         let versions = view.world.versions();
         drop(view);
 
-        let has_new_policy = confirmed.is_none_or(|confirmed| {
-            snapshot.since(&confirmed).keys().any(|key| key.kind().info().policy.is_some())
-        });
+        let has_new_policy = confirmed
+            .is_none_or(|confirmed| snapshot.since(&confirmed).keys().any(selects_proxies));
         confirmed = Some(snapshot);
         if has_new_policy {
             watcher.catch_up().await;

@@ -13,6 +13,8 @@ use higuma_xds::{
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::view::IndexedVersions;
+
 /// If more services of a mesh change at once, the proxies that depend on all of them are replanned, instead of
 /// each getting a copy of the list.
 const MAX_LISTED_SERVICES: usize = 256;
@@ -191,7 +193,7 @@ impl Fanout {
     pub(crate) fn deliver(
         &self,
         affected: &Affected,
-        versions: Versions,
+        versions: &IndexedVersions,
         announce: impl FnOnce(&HashSet<&Key>),
     ) {
         let subscribers = self.subscribers();
@@ -228,7 +230,7 @@ impl Fanout {
         plan.iter().filter_map(|key| mailbox(key)).for_each(|mailbox| mailbox.plan());
         for (key, services) in updates {
             if let Some(mailbox) = mailbox(key) {
-                mailbox.update(&services, versions);
+                mailbox.update(&services, versions.of(key.mesh()));
             }
         }
     }

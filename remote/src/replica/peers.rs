@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use higuma_api::progress::MeshVersions;
 use higuma_kds::inbox::ZoneReport;
 use higuma_model::spec::Presence;
 use higuma_model::{Kind, Snapshot};
@@ -74,8 +75,12 @@ impl PeerState {
         now.saturating_duration_since(self.seen_at) > SILENT_AFTER
     }
 
-    fn all_applied(&self, local: u64) -> bool {
-        self.remaining_proxies == Some(0) || self.status.min_applied >= local
+    fn all_applied(&self, local: u64, mesh: &str) -> bool {
+        let mut applied = self.status.min_applied;
+        if mesh != MeshVersions::ALL {
+            applied = applied.max(MeshVersions(self.status.mesh_versions.clone()).get(mesh));
+        }
+        self.remaining_proxies == Some(0) || applied >= local
     }
 }
 
@@ -213,8 +218,8 @@ impl Replicas {
     }
 
     /// Returns whether the proxies of all peers are known to have applied version `local`.
-    pub(crate) fn all_applied(&self, local: u64) -> bool {
-        self.peers.borrow().values().all(|peer| peer.all_applied(local))
+    pub(crate) fn all_applied(&self, local: u64, mesh: &str) -> bool {
+        self.peers.borrow().values().all(|peer| peer.all_applied(local, mesh))
     }
 
     /// Polls the peers. A removed member is dropped after a long silence.
@@ -358,7 +363,7 @@ mod tests {
         };
         for (remaining_proxies, all_applied) in [(None, false), (Some(1), false), (Some(0), true)] {
             assert_eq!(
-                peer(remaining_proxies).all_applied(8),
+                peer(remaining_proxies).all_applied(8, "default"),
                 all_applied,
                 "{remaining_proxies:?}"
             );

@@ -386,6 +386,11 @@ impl ProxyStream {
         Ok(())
     }
 
+    /// Returns the latest view for this proxy.
+    fn view(&self) -> Arc<View> {
+        self.zone.views.borrow().for_mesh(self.proxy.key.mesh())
+    }
+
     fn is_active(&self) -> bool {
         self.registration == Registration::Registered && self.connection.is_current()
     }
@@ -408,7 +413,7 @@ impl ProxyStream {
             return self.request_plan();
         }
 
-        let view = self.zone.views.borrow().clone();
+        let view = self.view();
         let mut updates = None;
         if !work.evaluates_policies() {
             updates =
@@ -435,7 +440,7 @@ impl ProxyStream {
     fn generate(&mut self, limits: Limits) -> Result<(), TooExpensive> {
         let needed_plan = std::mem::take(&mut self.needs_plan);
         let _reusable = self.deferred.take();
-        let view = self.zone.views.borrow().clone();
+        let view = self.view();
         if !self.is_stored_in(&view) {
             if self.registration == Registration::Registered || self.connection.is_leaving() {
                 // The proxy acknowledges no further versions, so stop waiting for it.
@@ -503,7 +508,7 @@ impl ProxyStream {
         if !self.zone.fanout.set_interest(key, self.connection.stream(), interest) {
             return;
         }
-        let latest = self.zone.views.borrow().clone();
+        let latest = self.view();
         let same = if is_per_service {
             latest.world.services_unchanged(&depends.services, &view.world)
         } else {

@@ -240,6 +240,9 @@ fn zone_items(resource: &Resource) -> Vec<Item> {
 
     let padding = min_bytes.saturating_sub(stored_bytes(resource));
     let mut items = vec![Item::Amount(Metric::Storage, padding)];
+    if resource.key.kind() == Kind::ZoneEgress {
+        items.push(Item::Amount(Metric::Egresses, 1));
+    }
     if resource.key.kind() == Kind::ZoneIngress {
         items.push(Item::Amount(Metric::Ingresses, 1));
 

@@ -88,6 +88,8 @@ pub enum Metric {
     VirtualOutbounds,
     /// ZoneIngresses. Each is an endpoint of every service that it offers.
     Ingresses,
+    /// ZoneEgresses. Each is an endpoint of every service outside the zone.
+    Egresses,
     /// Bytes that producer policies add to any one sidecar, or a mesh's external services to an egress. It
     /// is enforced when that proxy is planned.
     ProxyMemory,
@@ -103,7 +105,7 @@ pub enum Metric {
 }
 
 impl Metric {
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Storage,
         Self::Policies,
         Self::Shared,
@@ -114,6 +116,7 @@ impl Metric {
         Self::OmittedHosts,
         Self::VirtualOutbounds,
         Self::Ingresses,
+        Self::Egresses,
         Self::ProxyMemory,
         Self::Patches,
         Self::Configuration,
@@ -133,6 +136,7 @@ impl Metric {
             Self::OmittedHosts => "omitted-hosts",
             Self::VirtualOutbounds => "virtual-outbounds",
             Self::Ingresses => "ingresses",
+            Self::Egresses => "egresses",
             Self::ProxyMemory => "proxy-memory",
             Self::Patches => "patches",
             Self::Configuration => "configuration",
@@ -187,6 +191,7 @@ const fn default_limit(scope: QuotaScope, metric: Metric, total: u64) -> Option<
         (QuotaScope::Zone, Metric::Services | Metric::MeshServices) => 8_000,
         (QuotaScope::Zone, Metric::Subsets) => 20_000,
         (QuotaScope::Zone, Metric::Ingresses) => 24,
+        (QuotaScope::Zone, Metric::Egresses) => 64,
         (QuotaScope::Zone, Metric::Changes) => 1_200,
 
         (QuotaScope::Namespace | QuotaScope::Service, Metric::Storage) => 32 * MIB,

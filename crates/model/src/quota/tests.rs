@@ -53,6 +53,13 @@ fn full_namespace_leaves_room_for_the_others() {
 }
 
 #[test]
+fn egresses_cannot_fill_the_storage_of_their_zone() {
+    let egress = Resource { key: Key::new(Kind::ZoneEgress, "", "egress"), ..policy(None, 0) };
+    let error = fill(&mut Ledger::default(), Quotas::DEFAULT, Principal::Proxy, &egress);
+    assert!(error.contains("--quota zone/east.egresses=LIMIT"), "{error}");
+}
+
+#[test]
 fn full_mesh_leaves_room_for_the_others() {
     let mut ledger = Ledger::default();
     let error = fill(&mut ledger, Quotas::DEFAULT, USER, &policy(None, 100_000));

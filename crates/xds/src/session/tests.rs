@@ -103,7 +103,7 @@ fn secrets(names: &[&str]) -> Resources {
 }
 
 fn at_version(local: u64) -> Versions {
-    Versions { owner: 0, local }
+    Versions { local, ..Versions::default() }
 }
 
 fn subscribe(kind: ResourceType, names: &[&str]) -> DeltaDiscoveryRequest {

@@ -77,15 +77,25 @@ impl World {
 
     /// Applies new DNS results and reindexes the resources whose addresses changed.
     pub fn resolve(&mut self, hosts: Arc<Hosts>, snapshot: &Snapshot) -> Affected {
+        let mut delta = Delta::default();
+        self.set_hosts(hosts, snapshot, &mut delta);
+        self.apply(&delta, None)
+    }
+
+    /// Replaces the DNS results, and adds the resources whose addresses have changed to `delta`.
+    pub(super) fn set_hosts(&mut self, hosts: Arc<Hosts>, snapshot: &Snapshot, delta: &mut Delta) {
         let before = std::mem::replace(&mut self.hosts, hosts);
-        let changed = self
-            .host_refs
-            .iter()
-            .filter(|(_, name)| before.get(name.as_ref()) != self.hosts.get(name.as_ref()));
-        let users: BTreeSet<&Key> = changed.map(|(key, _)| key).collect();
-        let users = users.into_iter().filter_map(|key| snapshot.get(key).cloned());
-        let delta = Delta { upserts: users.collect(), removed: Vec::new() };
-        self.apply(&delta)
+        if Arc::ptr_eq(&before, &self.hosts) {
+            return;
+        }
+
+        let changed =
+            self.host_refs.iter().filter(|(_, name)| before.get(name) != self.hosts.get(name));
+        let mut users: BTreeSet<&Key> = changed.map(|(key, _)| key).collect();
+        for key in delta.keys() {
+            users.remove(key);
+        }
+        delta.upserts.extend(users.into_iter().filter_map(|key| snapshot.get(key).cloned()));
     }
 
     /// Tracks a resource's address if it is a DNS name.

@@ -1,6 +1,6 @@
 //! The proxies affected by a change. Only these are replanned.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use higuma_meter::{STEPS_PER_VALUE, Steps};
@@ -13,8 +13,8 @@ use super::scope::RouteReach;
 use super::service::ServiceDiff;
 use super::{MeshWorld, World};
 
-/// The work of finding out what one update affects in one mesh, which is at most half a second. All meshes wait for
-/// it, so after that everything in the mesh counts as affected.
+/// The work of finding out what one update affects in one mesh, which is at most half a second. After that,
+/// everything in the mesh counts as affected.
 pub(super) const MATCHING_STEPS: Steps = Steps(16 << 20);
 
 /// A mesh and one of its services.
@@ -66,20 +66,18 @@ impl Affected {
     }
 }
 
-/// Records the effects of creating, updating or deleting resources, other than service changes.
+/// Records the effects of creating, updating or deleting resources, other than service changes. They all belong to
+/// one mesh, or all to none.
 pub(super) fn add_resources(delta: &Delta, before: &World, after: &World, affected: &mut Affected) {
-    let mut steps_by_mesh = BTreeMap::new();
+    let mut steps = MATCHING_STEPS;
     let mut with_public_names = BTreeSet::new();
     for key in delta.keys() {
         if key.kind() == Kind::Vip {
             with_public_names.extend(add_vip(key.name(), before, after, affected));
         } else if key.kind().info().policy.is_none() {
             add_resource(key, before, after, affected);
-        } else {
-            let steps = steps_by_mesh.entry(key.mesh()).or_insert(MATCHING_STEPS);
-            if steps.run(|| add_resource(key, before, after, affected)).is_none() {
-                affected.meshes.insert(key.mesh().into());
-            }
+        } else if steps.run(|| add_resource(key, before, after, affected)).is_none() {
+            affected.meshes.insert(key.mesh().into());
         }
     }
 
@@ -171,7 +169,8 @@ fn add_vip(name: &str, before: &World, after: &World, affected: &mut Affected) -
         if !is_mesh_name(name) {
             meshes.extend(vip.services.keys().cloned());
         }
-        affected.vip_meshes.extend(vip.services.keys().map(|mesh| Arc::from(mesh.as_str())));
+        let indexed = vip.services.keys().filter(|mesh| after.coverage.includes(mesh));
+        affected.vip_meshes.extend(indexed.map(|mesh| Arc::from(mesh.as_str())));
         // An unowned VIP applies to any service with that host name.
         if vip.services.is_empty() {
             affected.vip_meshes.extend(after.meshes.keys().cloned());

@@ -29,7 +29,7 @@ const MIN_COPIED_INSTANCES: usize = 512;
 const MAX_EXTRA_PORTS: usize = 32_000;
 /// Other namespaces can use up the further ports. The quotas of a namespace allow it only a hundred.
 const GUARANTEED_PORTS_OF_POD: usize = 16;
-/// A token can register tens of thousands of instances, and all meshes wait while they are indexed. So the inbounds of
+/// A token can register tens of thousands of instances, and its mesh waits while they are indexed. So the inbounds of
 /// a proxy on a VM share a number of ports, of which each gets at least the minimum.
 const GUARANTEED_PORTS_OF_VM: usize = 32;
 const MIN_GUARANTEED_PORTS: usize = 2;
@@ -221,6 +221,7 @@ impl Catalog {
     pub(super) fn including(&self, part: &ServicePort) -> Vec<Arc<str>> {
         let mut including = Vec::new();
         for resource in self.find(Term::MultiZone) {
+            higuma_meter::checkpoint();
             let Backing::MultiZone(labels) = &resource.backing else { continue };
             for port in &resource.ports {
                 if port.spec.port == part.spec.port && is_part(&part.meta, labels) {
@@ -312,6 +313,7 @@ impl MeshWorld {
         id: &InstanceId,
         instance: &Instance,
     ) -> Result<(), TooManyPorts> {
+        higuma_meter::checkpoint();
         let guaranteed = self.guaranteed_ports(&instance.dataplane);
         let entry = self.ports_by_instance.entry(id.clone());
         let JoinedPorts { ports, guaranteed } =
@@ -410,6 +412,7 @@ impl MeshWorld {
         let mut by_resource = BTreeMap::<&str, Members>::new();
 
         for (port, resource) in ports {
+            higuma_meter::poll();
             let members = match &resource.backing {
                 Backing::Local(_) | Backing::External(_) => continue,
                 Backing::Remote { tags, identities } => {

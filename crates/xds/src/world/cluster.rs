@@ -10,7 +10,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::World;
 use super::affected::Affected;
-use super::refresh::Stale;
+use super::refresh::StaleMeshes;
 
 /// The ClusterServices of the zone.
 #[derive(Debug, Clone, Default)]
@@ -26,7 +26,7 @@ impl World {
         &mut self,
         key: &Key,
         spec: Option<ClusterService>,
-        stale: &mut Stale,
+        stale: &mut StaleMeshes,
     ) {
         let (name, index) = (Arc::<str>::from(key.name()), &mut self.cluster_services);
         let (old, new) = (index.by_name.remove(&name), spec.map(Arc::new));
@@ -44,9 +44,11 @@ impl World {
                             false => index.addresses.remove(&entry),
                         };
                     }
-                    let meshes = self.meshes.iter();
-                    let meshes = meshes.filter(|(_, mesh)| mesh.callers.contains_key(&service));
-                    stale.names.extend(meshes.map(|(mesh, _)| (mesh.clone(), service.clone())));
+                    for (mesh_name, mesh) in &self.meshes {
+                        if mesh.callers.contains_key(&service) {
+                            stale.mesh(mesh_name).names.insert(service.clone());
+                        }
+                    }
                 }
             }
         }
@@ -63,22 +65,19 @@ impl World {
 
     /// Recomputes the cluster IPs that proxies must not pass through, after services or their
     /// addresses have changed.
-    pub(super) fn refresh_cluster_ips(&mut self, stale: &Stale, affected: &mut Affected) {
-        let changed = stale.names.iter().map(|(mesh, _)| mesh).chain(&stale.meshes);
-        for name in changed.collect::<std::collections::BTreeSet<_>>() {
-            let Some(mesh) = self.meshes.get_mut(name) else { continue };
-            let is_meshed = |spec: &&Arc<ClusterService>| {
-                let mut services = spec.ports.iter().map(|port| &*port.service);
-                mesh.is_strict() && services.all(|service| mesh.callers.contains_key(service))
-            };
-            let specs = self.cluster_services.by_name.values().filter(is_meshed);
-            let mut ips: Vec<IpAddr> = specs.flat_map(|spec| spec.addresses.clone()).collect();
-            ips.sort_unstable();
-            ips.dedup();
-            if *ips != *mesh.cluster_ips {
-                mesh.cluster_ips = ips.into();
-                affected.proxies.extend(mesh.scopes.keys().cloned());
-            }
+    pub(super) fn refresh_cluster_ips(&mut self, name: &str, affected: &mut Affected) {
+        let Some(mesh) = self.meshes.get_mut(name) else { return };
+        let is_meshed = |spec: &&Arc<ClusterService>| {
+            let mut services = spec.ports.iter().map(|port| &*port.service);
+            mesh.is_strict() && services.all(|service| mesh.callers.contains_key(service))
+        };
+        let specs = self.cluster_services.by_name.values().filter(is_meshed);
+        let mut ips: Vec<IpAddr> = specs.flat_map(|spec| spec.addresses.clone()).collect();
+        ips.sort_unstable();
+        ips.dedup();
+        if *ips != *mesh.cluster_ips {
+            mesh.cluster_ips = ips.into();
+            affected.proxies.extend(mesh.scopes.keys().cloned());
         }
     }
 }

@@ -8,7 +8,7 @@ use higuma_model::{Key, Resource};
 use higuma_policy::services::ServiceKind;
 use higuma_policy::{Tags, subset_tags};
 
-use super::refresh::Stale;
+use super::refresh::StaleMeshes;
 use super::service::{Health, Service};
 use super::sni_routes::{Fallback, SniRoute, all_subsets, subsets_by_sni};
 use super::subset::{
@@ -63,7 +63,7 @@ impl World {
         &mut self,
         key: &Key,
         resource: Option<&Arc<Resource>>,
-        stale: &mut Stale,
+        stale: &mut StaleMeshes,
     ) -> Result<(), Problem> {
         self.untrack_hosts(key);
         let parse = |resource: &Arc<Resource>| {
@@ -85,7 +85,7 @@ impl World {
         self.egresses = all.into();
         for (name, mesh) in self.meshes.iter().filter(|(_, mesh)| mesh.uses_egress()) {
             let leaving = mesh.services().filter(|service| service.leaves_zone());
-            stale.services.extend(leaving.map(|service| (name.clone(), service.name.clone())));
+            stale.mesh(name).services.extend(leaving.map(|service| service.name.clone()));
         }
         new.map(drop)
     }

@@ -13,6 +13,7 @@ mod affected;
 mod available;
 mod catalog;
 mod cluster;
+mod detached;
 mod drain;
 mod egress;
 mod external;
@@ -35,6 +36,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use higuma_meter::Limits;
 use higuma_model::spec::{MtlsProgress, Vip, ZoneIngress, ZoneStatus};
 use higuma_model::{ClusterVersion, Delta, Key, Loopback, Quotas, Snapshot, vip};
 use imbl::{OrdMap, OrdSet};
@@ -70,12 +72,14 @@ const REPLICAS_WITHOUT_ECDS: ClusterVersion = ClusterVersion(8);
 pub struct Versions {
     pub owner: u64,
     pub local: u64,
+    /// The calls of [`World::merge`], which change a configuration without a new version of the store.
+    pub merges: u64,
 }
 
 impl Versions {
     pub fn from_snapshot(snapshot: &Snapshot) -> Self {
         let owner = snapshot.upstream().map_or(0, |upstream| upstream.version);
-        Self { owner, local: snapshot.version() }
+        Self { owner, local: snapshot.version(), merges: 0 }
     }
 }
 
@@ -88,6 +92,7 @@ pub struct World {
     versions: Versions,
     ecds: bool,
     meshes: OrdMap<Arc<str>, MeshWorld>,
+    coverage: detached::Coverage,
     ingresses: OrdMap<Key, Arc<Ingress>>,
     /// This zone's egresses, by key.
     egresses: Arc<[egress::Egress]>,
@@ -140,6 +145,7 @@ impl World {
             versions: Versions::default(),
             ecds: snapshot.cluster_version() != REPLICAS_WITHOUT_ECDS,
             meshes: OrdMap::new(),
+            coverage: detached::Coverage::Except(OrdSet::new()),
             ingresses: OrdMap::new(),
             egresses: Arc::default(),
             bypasses_egresses: false,
@@ -173,12 +179,29 @@ impl World {
     /// Applies `delta`, which results in `snapshot`, and returns the affected proxies. The cost is
     /// proportional to the delta, except that a Mesh change affects all of its services.
     pub fn update(&mut self, snapshot: &Snapshot, delta: &Delta) -> Affected {
-        let mut affected = self.apply(delta);
+        self.advance(snapshot, delta.clone(), self.hosts.clone(), None)
+    }
+
+    /// Combines [`update`](Self::update) and [`resolve`](Self::resolve). A mesh whose part exceeds `limits` stays as it
+    /// was, and is [detached](Self::detached_meshes).
+    pub fn advance(
+        &mut self,
+        snapshot: &Snapshot,
+        mut delta: Delta,
+        hosts: Arc<Hosts>,
+        limits: Option<Limits>,
+    ) -> Affected {
+        // After a zone has lost its store, its running ingresses and egresses need all meshes at once.
+        let limits = limits.filter(|_| !self.meshes.is_empty());
+        self.set_hosts(hosts, snapshot, &mut delta);
+        let mut affected = self.apply(&delta, limits);
+
         let ecds = snapshot.cluster_version() != REPLICAS_WITHOUT_ECDS;
         if std::mem::replace(&mut self.ecds, ecds) != ecds {
             affected.meshes.extend(self.meshes.keys().cloned());
         }
-        self.versions = Versions::from_snapshot(snapshot);
+        self.versions =
+            Versions { merges: self.versions.merges, ..Versions::from_snapshot(snapshot) };
         affected
     }
 

@@ -18,49 +18,60 @@ use super::update::{decode, ignored};
 use super::{MeshWorld, World};
 use crate::proxy::Problem;
 
-/// What to rebuild after a change.
+/// What to rebuild in one mesh after a change.
 #[derive(Default)]
 pub(super) struct Stale {
     /// Whether the `World` was empty, so that no proxy has a plan from it.
     pub(super) is_initial: bool,
-    pub(super) services: BTreeSet<ServiceKey>,
-    /// Meshes of which all services are stale.
-    pub(super) meshes: BTreeSet<Arc<str>>,
-    /// Meshes whose identities or collectors changed.
-    settings: BTreeSet<Arc<str>>,
-    /// Meshes of which the external services are stale.
-    externals: BTreeSet<Arc<str>>,
-    /// The inbound policies that were added or removed, by mesh.
-    pub(super) permissions: Vec<(Arc<str>, Arc<Policy>)>,
+    pub(super) services: BTreeSet<Arc<str>>,
+    pub(super) all_services: bool,
+    /// Whether its identities or collectors changed.
+    settings: bool,
+    external_services: bool,
+    /// The inbound policies that were added or removed.
+    pub(super) permissions: Vec<Arc<Policy>>,
     /// Services, or resources with all their ports, whose host names or labels changed.
-    pub(super) names: BTreeSet<ServiceKey>,
-    /// Host names whose VIP or holder changed.
-    pub(super) hostnames: BTreeSet<Arc<str>>,
+    pub(super) names: BTreeSet<Arc<str>>,
     /// References to resources that may resolve differently. See [`lookup_key`].
-    lookups: BTreeSet<ServiceKey>,
+    lookups: BTreeSet<Arc<str>>,
     /// This zone's MeshServices that were written, by name.
-    stored: BTreeSet<ServiceKey>,
+    stored: BTreeSet<Arc<str>>,
 }
 
 impl Stale {
-    pub(super) fn mark_names(&mut self, hostname: &str, vip: &Vip) {
-        self.hostnames.insert(hostname.into());
-        let owners = vip.services.iter();
-        self.names
-            .extend(owners.map(|(mesh, owner)| (mesh.as_str().into(), owner.as_str().into())));
+    /// Marks the services whose instance tags a policy refers to.
+    pub(super) fn mark_references(&mut self, policy: &Arc<Policy>) {
+        if policy.has_inbound() {
+            self.permissions.push(policy.clone());
+            self.external_services = true;
+        }
+
+        self.all_services |= !policy.omitted_hosts().is_empty();
+        for subset in policy.subsets() {
+            self.all_services |= *subset.service == *ANY_SERVICE;
+            self.services.insert(subset.service.clone());
+        }
+    }
+}
+
+/// What to rebuild after a change of resources that belong to no mesh.
+#[derive(Default)]
+pub(super) struct StaleMeshes {
+    pub(super) by_name: BTreeMap<Arc<str>, Stale>,
+    /// Host names whose VIP or holder changed.
+    pub(super) hostnames: BTreeSet<Arc<str>>,
+}
+
+impl StaleMeshes {
+    pub(super) fn mesh(&mut self, name: &Arc<str>) -> &mut Stale {
+        self.by_name.entry(name.clone()).or_default()
     }
 
-    /// Marks the services whose instance tags a policy refers to.
-    pub(super) fn mark_references(&mut self, mesh: &Arc<str>, policy: &Arc<Policy>) {
-        self.permissions.extend(policy.has_inbound().then(|| (mesh.clone(), policy.clone())));
-        self.externals.extend(policy.has_inbound().then(|| mesh.clone()));
-        let services = policy.subsets().iter().map(|subset| &subset.service);
-        if !policy.omitted_hosts().is_empty()
-            || services.clone().any(|service| **service == *ANY_SERVICE)
-        {
-            self.meshes.insert(mesh.clone());
+    pub(super) fn mark_names(&mut self, hostname: &str, vip: &Vip) {
+        self.hostnames.insert(hostname.into());
+        for (mesh, owner) in &vip.services {
+            self.mesh(&mesh.as_str().into()).names.insert(owner.as_str().into());
         }
-        self.services.extend(services.map(|service| (mesh.clone(), service.clone())));
     }
 }
 
@@ -77,16 +88,15 @@ impl World {
             Ok(new) => (new.map(Arc::new), Ok(())),
             Err(error) => (None, Err(ignored(error))),
         };
-        let (mesh_name, name) = (Arc::<str>::from(key.mesh()), Arc::<str>::from(key.name()));
-        let mesh = self.meshes.entry(mesh_name.clone()).or_default();
-        let in_mesh = |service: Arc<str>| (mesh_name.clone(), service);
+        let name = Arc::<str>::from(key.name());
+        let mesh = self.meshes.entry(key.mesh().into()).or_default();
         if key.kind() == Kind::MeshService {
             let is_own = new.as_ref().is_some_and(|new| matches!(new.backing, Backing::Local(_)));
             match resource.filter(|_| is_own) {
                 Some(resource) => mesh.catalog.stored.insert(name.clone(), resource.clone()),
                 None => mesh.catalog.stored.remove(&name),
             };
-            stale.stored.insert(in_mesh(name));
+            stale.stored.insert(name);
         }
         if mesh.catalog.get(key) == new.as_ref() {
             return result;
@@ -96,13 +106,14 @@ impl World {
             old.as_ref().map(|old| &old.ports) == new.as_ref().map(|new| &new.ports);
         for resource in old.iter().chain(&new) {
             for port in &resource.ports {
+                higuma_meter::poll();
                 mesh.clear_port(&port.id);
                 let services = mesh.catalog.including(port).into_iter().chain([port.id.clone()]);
-                stale.services.extend(services.map(in_mesh));
+                stale.services.extend(services);
             }
             let names = [None, Some(&*resource.meta.name), Some(resource.meta.display_name())];
             let lookups = names.into_iter().filter(|_| !are_ports_same).map(lookup_key);
-            stale.lookups.extend(lookups.map(in_mesh));
+            stale.lookups.extend(lookups);
         }
         if let Some(new) = new {
             mesh.select_instances(&new)
@@ -118,21 +129,19 @@ impl World {
         resource: Option<&Arc<Resource>>,
         stale: &mut Stale,
     ) -> Result<(), Problem> {
-        let name = Arc::<str>::from(key.mesh());
-        let mesh = self.meshes.entry(name.clone()).or_default();
+        let mesh = self.meshes.entry(key.mesh().into()).or_default();
         match key.kind() {
             Kind::Secret => {
                 let secret =
                     resource.filter(|_| !is_internal_secret(key)).and_then(|it| it.secret());
                 let pem = secret.map(|secret| Pem(secret.bytes.clone()));
                 mesh.secrets = mesh.secrets.alter(|_| pem, key.name().into());
-                stale.externals.insert(name);
+                stale.external_services = true;
                 Ok(())
             }
             Kind::ExternalService => {
-                let service = |mesh: &MeshWorld| {
-                    Some((name.clone(), mesh.externals.get(key)?.service().into()))
-                };
+                let service =
+                    |mesh: &MeshWorld| Some(Arc::<str>::from(mesh.externals.get(key)?.service()));
                 stale.services.extend(service(mesh));
                 let result = set(&mut mesh.externals, key, resource, |_, spec| Arc::new(spec));
                 stale.services.extend(service(mesh));
@@ -142,17 +151,17 @@ impl World {
                 set(&mut mesh.trusts, key, resource, |_, spec: MeshTrust| spec.into())
             }
             Kind::MeshIdentity => {
-                stale.settings.insert(name.clone());
-                stale.meshes.insert(name);
+                stale.settings = true;
+                stale.all_services = true;
                 let named = |resource: &Resource, spec| (resource.name_at_owner().to_owned(), spec);
                 set(&mut mesh.stored_identities, key, resource, named)
             }
             Kind::VirtualOutbound => {
-                stale.meshes.insert(name);
+                stale.all_services = true;
                 set(&mut mesh.virtual_outbounds, key, resource, |_, spec| Arc::new(spec))
             }
             _ => {
-                stale.settings.insert(name);
+                stale.settings = true;
                 set(&mut mesh.collectors, key, resource, |resource, spec: OpenTelemetryBackend| {
                     let mut labels = resource.labels.clone();
                     labels.insert(
@@ -170,63 +179,64 @@ impl World {
         &mut self,
         key: &Key,
         resource: Option<&Arc<Resource>>,
-        stale: &mut Stale,
+        stale: &mut StaleMeshes,
     ) -> Result<(), Problem> {
         let spec = resource.map(|resource| decode::<HostnameGenerator>(resource)).transpose();
         let name = resource.map(|resource| resource.name_at_owner().to_owned());
         self.generators.set(key, name.zip(spec.clone().ok().flatten()));
         for (name, mesh) in &self.meshes {
-            stale.services.extend(mesh.catalog.services().map(|id| (name.clone(), id.clone())));
+            stale.mesh(name).services.extend(mesh.catalog.services().cloned());
         }
         spec.map(drop)
     }
 
-    /// Rebuilds the stale services and returns the effects.
-    pub(super) fn refresh(&mut self, mut stale: Stale) -> Affected {
-        for name in &stale.settings {
-            if let Some(mesh) = self.meshes.get_mut(name) {
-                mesh.recompute();
-            }
+    /// Rebuilds the stale services of a mesh and returns the effects.
+    pub(super) fn refresh(&mut self, name: &Arc<str>, mut stale: Stale) -> Affected {
+        let mut affected = Affected::default();
+        let Some(mesh) = self.meshes.get_mut(name) else { return affected };
+        for lookup in &stale.lookups {
+            affected.services.insert((name.clone(), lookup.clone()));
+        }
+        if stale.settings {
+            mesh.recompute();
         }
 
-        let mut affected = Affected { services: stale.lookups.clone(), ..Affected::default() };
-        let mut by_mesh = BTreeMap::<Arc<str>, BTreeSet<Arc<str>>>::new();
-        for (mesh, service) in std::mem::take(&mut stale.services) {
-            by_mesh.entry(mesh).or_default().insert(service);
+        let mut services = std::mem::take(&mut stale.services);
+        if stale.all_services || stale.external_services {
+            services.extend(mesh.external_services());
         }
-        for name in stale.meshes.union(&stale.externals) {
-            let services = self.meshes.get(name).into_iter().flat_map(MeshWorld::external_services);
-            by_mesh.entry(name.clone()).or_default().extend(services);
-        }
-        for name in &stale.meshes {
-            let Some(mesh) = self.meshes.get_mut(name) else { continue };
+        if stale.all_services {
             // The identities in effect may have changed.
-            mesh.scopes.clone().keys().for_each(|key| mesh.update_scope(&self.zone, key));
-            let all = mesh.members.keys().chain(mesh.catalog.services());
-            by_mesh.entry(name.clone()).or_default().extend(all.cloned());
+            for key in mesh.scopes.clone().keys() {
+                mesh.update_scope(&self.zone, key);
+            }
+            services.extend(mesh.members.keys().chain(mesh.catalog.services()).cloned());
         }
-        for (name, mut services) in by_mesh {
-            let Some(mesh) = self.meshes.get_mut(&name) else { continue };
-            mesh.catalog.add_dependents(&mut services);
-            mesh.derive_members(&services);
-            let mut cache = ExternalCache::default();
-            for service in services {
-                let key = (name.clone(), service);
-                self.rebuild(&key, &mut cache, &mut stale, &mut affected);
-                let own_name =
-                    ServiceId::parse(&key.1).map_or_else(|| key.1.clone(), |id| id.name.into());
-                stale.stored.insert((name.clone(), own_name));
-                stale.services.insert(key);
+        mesh.catalog.add_dependents(&mut services);
+        mesh.derive_members(&services);
+
+        let mut cache = ExternalCache::default();
+        for service in &services {
+            self.rebuild(&(name.clone(), service.clone()), &mut cache, &mut stale, &mut affected);
+            let own_name =
+                ServiceId::parse(service).map_or_else(|| service.clone(), |id| id.name.into());
+            stale.stored.insert(own_name);
+        }
+        stale.services = services;
+
+        if let Some(mesh) = self.meshes.get_mut(name) {
+            for stored in &stale.stored {
+                higuma_meter::poll();
+                mesh.refresh_update(stored);
             }
         }
-        for (mesh, name) in &stale.stored {
-            self.meshes.get_mut(mesh).into_iter().for_each(|mesh| mesh.refresh_update(name));
+        self.refresh_scopes(name, &stale, &mut affected);
+        if stale.all_services || !stale.names.is_empty() {
+            self.refresh_cluster_ips(name, &mut affected);
         }
-        self.refresh_scopes(&stale, &mut affected);
-        self.refresh_cluster_ips(&stale, &mut affected);
-        let empty = self.meshes.iter().filter(|(_, mesh)| mesh.is_empty());
-        for name in empty.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-            self.meshes.remove(&name);
+
+        if self.mesh(name).is_some_and(MeshWorld::is_empty) {
+            self.meshes.remove(name);
         }
         affected
     }
@@ -238,7 +248,7 @@ impl World {
         stale: &mut Stale,
         affected: &mut Affected,
     ) {
-        higuma_meter::checkpoint();
+        higuma_meter::poll();
         let (name, service) = key;
         let Some(mesh) = self.meshes.get(name) else { return };
         let before = mesh.services.get(service).cloned();
@@ -252,7 +262,7 @@ impl World {
                 (&s.ports, &s.hosts, &s.facts.port, &s.facts.externals, &s.facts.namespaces)
             })
         });
-        stale.names.extend((old != new).then(|| key.clone()));
+        stale.names.extend((old != new).then(|| service.clone()));
         self.replace_host_claims(before.as_deref(), after.as_ref());
         affected.add_service(key.clone(), diff);
         let Some(mesh) = self.meshes.get_mut(name) else { return };

@@ -3,7 +3,7 @@
 //! A scope only saves work: the destination's proxy enforces permissions. So it may include a
 //! service that denies the caller, but must never omit one that allows it.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use higuma_meter::{STEPS_PER_VALUE, Steps};
@@ -70,17 +70,6 @@ impl RouteReach {
         Destination::namespace_of(service) == Some(namespace)
             || mesh.runs_in(service, namespace, None)
     }
-}
-
-/// What an update has changed in one mesh.
-#[derive(Default)]
-struct StaleScopes<'a> {
-    /// The services whose callers may have changed.
-    services: BTreeSet<Arc<str>>,
-    /// Those with other host names or ports.
-    renamed: Vec<&'a str>,
-    /// The inbound policies that were added or removed.
-    permissions: Vec<&'a Policy>,
 }
 
 /// The previous callers of a service, or `None` if it did not exist.
@@ -428,41 +417,24 @@ fn with_proxy<T>(zone: &str, tags: &Tags, select: impl FnOnce(&Proxy<'_>) -> T) 
 impl World {
     /// Recomputes the callers that may have changed, and adds the transparent proxies that this
     /// affects or that reach a service with other host names.
-    pub(super) fn refresh_scopes(&mut self, stale: &Stale, affected: &mut Affected) {
+    pub(super) fn refresh_scopes(&mut self, name: &str, stale: &Stale, affected: &mut Affected) {
+        let Some(mesh) = self.mesh(name) else { return };
         let mut renamed = stale.names.clone();
-        for (name, holder) in &stale.names {
-            let ports =
-                self.mesh(name).into_iter().flat_map(|mesh| mesh.catalog.services_of(holder));
-            renamed.extend(ports.map(|port| (name.clone(), port)));
-        }
-        if !stale.is_initial && !stale.hostnames.is_empty() {
-            renamed.extend(self.claimants(&stale.hostnames));
+        for holder in &stale.names {
+            renamed.extend(mesh.catalog.services_of(holder));
         }
 
-        let mut by_mesh = BTreeMap::<&Arc<str>, StaleScopes<'_>>::new();
-        for (mesh, service) in stale.services.union(&renamed) {
-            by_mesh.entry(mesh).or_default().services.insert(service.clone());
-        }
-        for (mesh, service) in &renamed {
-            by_mesh.entry(mesh).or_default().renamed.push(service);
-        }
-        for (mesh, policy) in &stale.permissions {
-            by_mesh.entry(mesh).or_default().permissions.push(policy);
-        }
-        for mesh in &stale.meshes {
-            by_mesh.entry(mesh).or_default().services.extend(self.scoped_services(mesh));
+        let mut services = &stale.services | &renamed;
+        if stale.all_services {
+            services.extend(self.scoped_services(name));
+        } else {
+            services.extend(self.selected_services(name, &stale.permissions));
         }
 
-        for (mesh, StaleScopes { mut services, renamed, permissions }) in by_mesh {
-            if !stale.meshes.contains(mesh) {
-                services.extend(self.selected_services(mesh, &permissions));
-            }
-
-            let mut changes = self.refresh_all_callers(mesh, &services);
-            changes.extend(renamed.into_iter().map(|service| ServiceChange::Names { service }));
-            if !stale.is_initial {
-                self.add_affected_clients(mesh, changes, affected);
-            }
+        let mut changes = self.refresh_all_callers(name, &services);
+        changes.extend(renamed.iter().map(|service| ServiceChange::Names { service }));
+        if !stale.is_initial {
+            self.add_affected_clients(name, changes, affected);
         }
     }
 
@@ -474,7 +446,7 @@ impl World {
     }
 
     /// Returns the services of a mesh whose callers `policies` may decide.
-    fn selected_services(&self, name: &str, policies: &[&Policy]) -> Vec<Arc<str>> {
+    fn selected_services(&self, name: &str, policies: &[Arc<Policy>]) -> Vec<Arc<str>> {
         let Some(mesh) = self.mesh(name).filter(|mesh| mesh.is_strict() && !policies.is_empty())
         else {
             return Vec::new();

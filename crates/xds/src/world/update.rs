@@ -1,9 +1,10 @@
 //! Incremental updates of the `World`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use higuma_meter::Limits;
 use higuma_model::spec::{Dataplane, Mesh, MtlsProgress};
 use higuma_model::spec::{Vip, ZONE_TAG, ZoneIngress, ZoneStatus};
 use higuma_model::vip::is_mesh_name;
@@ -12,47 +13,206 @@ use higuma_policy::NAMESPACE_LABEL;
 
 use super::affected::{self, Affected};
 use super::available::ingress_services;
-use super::refresh::Stale;
+use super::refresh::{Stale, StaleMeshes};
 use super::scope::bounded_callers;
 use super::service::{Instance, MAX_PORTS, RemoteEndpoints, protocol_of};
 use super::{Ingress, World};
 use crate::proxy::Problem;
 
+/// The part of an update that concerns one mesh.
+#[derive(Default)]
+struct MeshUpdate {
+    delta: Delta,
+    stale: Stale,
+}
+
+/// An update of which only the resources that belong to no mesh are indexed.
+#[derive(Default)]
+struct PartialUpdate {
+    shared: Delta,
+    meshes: BTreeMap<Arc<str>, MeshUpdate>,
+}
+
+impl PartialUpdate {
+    fn delta_of(&mut self, key: &Key) -> &mut Delta {
+        match key.owning_mesh() {
+            Some(mesh) => &mut self.meshes.entry(mesh.into()).or_default().delta,
+            None => &mut self.shared,
+        }
+    }
+}
+
+/// Returns each key with its new resource, if it has one, in the order of indexing.
+fn changes(delta: &Delta) -> impl Iterator<Item = (&Key, Option<&Arc<Resource>>)> {
+    let removed = delta.removed.iter().map(|resource| (&resource.key, None));
+    let upserts = delta.upserts.iter().map(|resource| (&resource.key, Some(resource)));
+
+    // A new Dataplane finds its MeshServices in an index, but a new MeshService has to search.
+    let services = upserts.clone().filter(|(key, _)| key.kind().has_status());
+    let others = upserts.filter(|(key, _)| !key.kind().has_status());
+    removed.chain(services).chain(others)
+}
+
 impl World {
-    /// Applies a delta and returns the affected proxies.
-    pub(super) fn apply(&mut self, delta: &Delta) -> Affected {
+    /// Applies a delta and returns the affected proxies. A mesh that exceeds `limits` is detached.
+    pub(super) fn apply(&mut self, delta: &Delta, limits: Option<Limits>) -> Affected {
         let before = self.clone();
-        let mut affected = self.index(delta);
-        affected::add_resources(delta, &before, self, &mut affected);
+        for name in before.detached_meshes() {
+            self.meshes.remove(name);
+        }
+
+        let update = self.index_shared(delta);
+        let mut affected = Affected::default();
+        for (name, MeshUpdate { delta, stale }) in update.meshes {
+            let index = || {
+                let mut in_mesh = self.index_mesh(&name, &delta, stale);
+                affected::add_resources(&delta, &before, self, &mut in_mesh);
+                in_mesh
+            };
+            let result = match limits {
+                Some(limits) => limits.run(index),
+                None => Ok(index()),
+            };
+            match result {
+                Ok(in_mesh) => affected.merge(in_mesh),
+                Err(_) => self.detach(name),
+            }
+        }
+        affected::add_resources(&update.shared, &before, self, &mut affected);
+
+        for name in Vec::from_iter(self.detached_meshes().cloned()) {
+            self.copy_mesh(&name, &before);
+        }
         affected
     }
 
-    /// Applies a delta and returns only the effects of service changes.
-    pub(super) fn index(&mut self, delta: &Delta) -> Affected {
-        let mut stale = Stale::default();
-        stale.is_initial = self.meshes.is_empty();
-        let removed = delta.removed.iter().map(|resource| (&resource.key, None));
-        let upserts = delta.upserts.iter().map(|resource| (&resource.key, Some(resource)));
-        // A new Dataplane finds its MeshServices in an index, but a new MeshService has to search.
-        let (first, rest): (Vec<_>, Vec<_>) = upserts.partition(|(key, _)| key.kind().has_status());
-        for (key, resource) in removed.chain(first).chain(rest) {
+    /// Applies a delta before any proxy has been planned.
+    pub(super) fn index(&mut self, delta: &Delta) {
+        for (name, update) in self.index_shared(delta).meshes {
+            self.index_mesh(&name, &update.delta, update.stale);
+        }
+    }
+
+    /// Indexes the resources that belong to no mesh, and returns what is left to do for each mesh.
+    fn index_shared(&mut self, delta: &Delta) -> PartialUpdate {
+        let mut update = PartialUpdate::default();
+        for resource in &delta.removed {
+            update.delta_of(&resource.key).removed.push(resource.clone());
+        }
+        for resource in &delta.upserts {
+            update.delta_of(&resource.key).upserts.push(resource.clone());
+        }
+
+        let is_initial = self.meshes.is_empty();
+        let mut stale = StaleMeshes::default();
+        for (key, resource) in changes(&update.shared) {
             higuma_meter::checkpoint();
+            self.problems.remove(key);
+            let result = self.set_shared(key, resource, &mut stale);
+            self.set_problems(key, result.err().into_iter().collect());
+        }
+        if !stale.hostnames.is_empty() {
+            for (mesh, service) in self.claimants(&stale.hostnames) {
+                stale.mesh(&mesh).names.insert(service);
+            }
+        }
+
+        for (name, stale) in stale.by_name {
+            update.meshes.entry(name).or_default().stale = stale;
+        }
+        update.meshes.retain(|name, _| self.coverage.includes(name));
+        for mesh in update.meshes.values_mut() {
+            mesh.stale.is_initial = is_initial;
+        }
+        update
+    }
+
+    /// Replaces or removes a resource that belongs to no mesh.
+    fn set_shared(
+        &mut self,
+        key: &Key,
+        resource: Option<&Arc<Resource>>,
+        stale: &mut StaleMeshes,
+    ) -> Result<(), Problem> {
+        match key.kind() {
+            Kind::ClusterService => {
+                let spec = resource.map(|resource| decode(resource)).transpose();
+                self.set_cluster_service(key, spec.clone().ok().flatten(), stale);
+                spec.map(drop)
+            }
+            Kind::ZoneStatus => {
+                let status = resource.map(|resource| decode(resource)).transpose();
+                let usable = status.clone().ok().flatten();
+                self.set_zone_status(key.name(), usable.unwrap_or_default(), stale);
+                status.map(drop)
+            }
+            Kind::ZoneIngress => self.set_ingress(key, resource, stale),
+            Kind::ZoneEgress => self.set_egress(key, resource, stale),
+            Kind::HostnameGenerator => self.set_generator(key, resource, stale),
+            Kind::Vip => self.set_vip(key.name(), resource, stale),
+            _ => Ok(()),
+        }
+    }
+
+    fn set_ingress(
+        &mut self,
+        key: &Key,
+        resource: Option<&Arc<Resource>>,
+        stale: &mut StaleMeshes,
+    ) -> Result<(), Problem> {
+        self.untrack_hosts(key);
+        if let Some(previous) = self.ingresses.remove(key) {
+            self.remove_remote_endpoints(&previous, stale);
+        }
+        let Some(resource) = resource else { return Ok(()) };
+
+        let spec = decode::<ZoneIngress>(resource)?;
+        let zone = if spec.zone.is_empty() { self.zone.clone() } else { spec.zone.as_str().into() };
+        self.track_host(key, &spec.networking.advertised_address);
+        if zone == self.zone {
+            self.track_host(key, &spec.networking.address);
+        }
+
+        let ingress = Ingress { zone, key: key.clone(), spec, silent: resource.is_silent() };
+        self.add_remote_endpoints(&ingress, stale);
+        self.ingresses.insert(key.clone(), Arc::new(ingress));
+        Ok(())
+    }
+
+    fn set_vip(
+        &mut self,
+        hostname: &str,
+        resource: Option<&Arc<Resource>>,
+        stale: &mut StaleMeshes,
+    ) -> Result<(), Problem> {
+        self.public_names.remove(hostname);
+        if let Some(previous) = self.vips.remove(hostname) {
+            stale.mark_names(hostname, &previous);
+        }
+        let Some(resource) = resource else { return Ok(()) };
+
+        let vip = decode::<Vip>(resource)?;
+        stale.mark_names(hostname, &vip);
+        self.vips.insert(hostname.into(), Arc::new(vip));
+        if !is_mesh_name(hostname) {
+            self.public_names.insert(hostname.into());
+        }
+        Ok(())
+    }
+
+    /// Applies the changes of one mesh, and returns only the effects of service changes.
+    fn index_mesh(&mut self, name: &Arc<str>, delta: &Delta, mut stale: Stale) -> Affected {
+        for (key, resource) in changes(delta) {
+            higuma_meter::poll();
             self.problems.remove(key);
             let result = match key.kind() {
                 kind if kind.has_status() => self.set_service(key, resource, &mut stale),
-                Kind::ClusterService => {
-                    let spec = resource.map(|resource| decode(resource)).transpose();
-                    self.set_cluster_service(key, spec.clone().ok().flatten(), &mut stale);
-                    spec.map(drop)
-                }
-                Kind::ZoneEgress => self.set_egress(key, resource, &mut stale),
                 Kind::ExternalService
                 | Kind::Secret
                 | Kind::MeshIdentity
                 | Kind::MeshTrust
                 | Kind::MeshOpenTelemetryBackend
                 | Kind::VirtualOutbound => self.set_in_mesh(key, resource, &mut stale),
-                Kind::HostnameGenerator => self.set_generator(key, resource, &mut stale),
                 _ => {
                     self.remove(key, &mut stale);
                     resource.map_or(Ok(()), |resource| self.insert(resource, &mut stale))
@@ -60,7 +220,7 @@ impl World {
             };
             self.set_problems(key, result.err().into_iter().collect());
         }
-        self.refresh(stale)
+        self.refresh(name, stale)
     }
 
     fn insert(&mut self, resource: &Arc<Resource>, stale: &mut Stale) -> Result<(), Problem> {
@@ -69,47 +229,28 @@ impl World {
             Kind::Mesh => {
                 let name = Arc::<str>::from(key.name());
                 let spec = Arc::new(decode::<Mesh>(resource)?);
-                let world = self.meshes.entry(name.clone()).or_default();
+                let world = self.meshes.entry(name).or_default();
                 world.spec = Some(spec);
                 world.recompute();
-                stale.meshes.insert(name);
+                stale.all_services = true;
             }
             Kind::MtlsProgress => {
                 let progress = Arc::new(decode::<MtlsProgress>(resource)?);
-                let world = self.meshes.entry(mesh.clone()).or_default();
+                let world = self.meshes.entry(mesh).or_default();
                 world.progress = Some(progress);
                 world.recompute();
-                stale.meshes.insert(mesh);
+                stale.all_services = true;
             }
             Kind::Dataplane if resource.owner == Owner::Zone(self.zone.clone()) => {
                 self.insert_dataplane(resource, stale)?;
             }
-            Kind::ZoneIngress => {
-                let spec = decode::<ZoneIngress>(resource)?;
-                let zone = if spec.zone.is_empty() { &*self.zone } else { &*spec.zone };
-                let (zone, silent) = (Arc::<str>::from(zone), resource.is_silent());
-                self.track_host(&key, &spec.networking.advertised_address);
-                if zone == self.zone {
-                    self.track_host(&key, &spec.networking.address);
-                }
-                let ingress = Arc::new(Ingress { zone, key: key.clone(), spec, silent });
-                self.add_remote_endpoints(&ingress, stale);
-                self.ingresses.insert(key, ingress);
-            }
-            Kind::ZoneStatus => self.set_zone_status(key.name(), decode(resource)?, stale),
-            Kind::Vip => {
-                let vip = Arc::new(decode::<Vip>(resource)?);
-                stale.mark_names(key.name(), &vip);
-                self.vips.insert(key.name().into(), vip);
-                self.public_names.extend(Some(key.name()).filter(|name| !is_mesh_name(name)));
-            }
             _ => {
                 let ignored = |reason| Problem::skipped(&key, format!("ignored: {reason}"));
                 let Some(policy) = resource.to_policy().map_err(ignored)? else { return Ok(()) };
-                let (policy, world) =
-                    (Arc::new(policy), self.meshes.entry(mesh.clone()).or_default());
+                let policy = Arc::new(policy);
+                let world = self.meshes.entry(mesh).or_default();
                 world.count_references(&policy, true);
-                stale.mark_references(&mesh, &policy);
+                stale.mark_references(&policy);
                 if policy.reaches_zone(&self.zone)
                     && let Some(problem) = policy.problem()
                 {
@@ -149,7 +290,7 @@ impl World {
         Ok(())
     }
 
-    /// Removes a resource from the index.
+    /// Removes a resource of a mesh from the index.
     fn remove(&mut self, key: &Key, stale: &mut Stale) {
         self.untrack_hosts(key);
         let mesh = Arc::<str>::from(key.mesh());
@@ -159,14 +300,14 @@ impl World {
                 if let Some(world) = self.meshes.get_mut(&name) {
                     world.spec = None;
                     world.recompute();
-                    stale.meshes.insert(name);
+                    stale.all_services = true;
                 }
             }
             Kind::MtlsProgress => {
                 if let Some(world) = self.meshes.get_mut(&mesh) {
                     world.progress = None;
                     world.recompute();
-                    stale.meshes.insert(mesh.clone());
+                    stale.all_services = true;
                 }
             }
             Kind::Dataplane => {
@@ -180,29 +321,19 @@ impl World {
                     let ports = world.take_ports(&id);
                     for service in ports.into_iter().chain([service]) {
                         world.update_members(&service, |members| members.remove(&id));
-                        stale.services.insert((mesh.clone(), service));
+                        stale.services.insert(service);
                     }
                 }
                 world.labels.remove(key);
                 world.scopes.remove(key);
                 world.dataplanes.remove(key);
             }
-            Kind::ZoneIngress => {
-                if let Some(ingress) = self.ingresses.remove(key) {
-                    self.remove_remote_endpoints(&ingress, stale);
-                }
-            }
-            Kind::ZoneStatus => self.set_zone_status(key.name(), ZoneStatus::default(), stale),
-            Kind::Vip => {
-                self.public_names.remove(key.name());
-                self.vips.remove(key.name()).inspect(|vip| stale.mark_names(key.name(), vip));
-            }
             _ => {
                 if let Some(world) = self.meshes.get_mut(&mesh)
                     && let Some(policy) = world.policies.remove(key)
                 {
                     world.count_references(&policy, false);
-                    stale.mark_references(&mesh, &policy);
+                    stale.mark_references(&policy);
                 }
             }
         }
@@ -246,18 +377,18 @@ impl World {
                 if let Err(error) = world.join_port(&port, &id, &instance) {
                     problems.push(Problem::skipped(key, error.to_string()));
                 }
-                stale.services.insert((mesh.clone(), port));
+                stale.services.insert(port);
             }
 
             let service = Arc::from(inbound.service());
             world.update_members(&service, |all| all.insert(id, instance));
-            stale.services.insert((mesh.clone(), service));
+            stale.services.insert(service);
         }
         self.set_problems(key, problems);
     }
 
     /// Adds the services available through another zone's ingress.
-    fn add_remote_endpoints(&mut self, ingress: &Ingress, stale: &mut Stale) {
+    fn add_remote_endpoints(&mut self, ingress: &Ingress, stale: &mut StaleMeshes) {
         let zone = ingress.zone.clone();
         let (addresses, port) = match self.advertised_address(ingress) {
             Ok(resolved) => resolved,
@@ -267,6 +398,10 @@ impl World {
             return;
         }
         for ((mesh, service), offers) in ingress_services(ingress) {
+            if !self.coverage.includes(&mesh) {
+                continue;
+            }
+
             let ports: BTreeSet<_> = offers.iter().flat_map(|offer| &offer.ports).collect();
             let callers = offers.iter().flat_map(|offer| &offer.callers);
 
@@ -295,12 +430,12 @@ impl World {
             self.meshes.entry(mesh.clone()).or_default().update_members(&service, |members| {
                 members.remotes.insert(ingress.key.clone(), remote);
             });
-            stale.services.insert((mesh, service));
+            stale.mesh(&mesh).services.insert(service);
         }
     }
 
     /// Records a zone's status and updates its remote endpoints.
-    fn set_zone_status(&mut self, zone: &str, status: ZoneStatus, stale: &mut Stale) {
+    fn set_zone_status(&mut self, zone: &str, status: ZoneStatus, stale: &mut StaleMeshes) {
         self.zone_statuses.insert(zone.into(), status);
         let ingresses = self.ingresses.values().filter(|ingress| *ingress.zone == *zone);
         for ingress in ingresses.cloned().collect::<Vec<_>>() {
@@ -308,14 +443,14 @@ impl World {
         }
     }
 
-    fn remove_remote_endpoints(&mut self, ingress: &Ingress, stale: &mut Stale) {
+    fn remove_remote_endpoints(&mut self, ingress: &Ingress, stale: &mut StaleMeshes) {
         for (mesh, service) in ingress_services(ingress).into_keys() {
             if let Some(world) = self.meshes.get_mut(&mesh) {
                 world.update_members(&service, |members| {
                     members.remotes.remove(&ingress.key);
                 });
             }
-            stale.services.insert((mesh, service));
+            stale.mesh(&mesh).services.insert(service);
         }
     }
 

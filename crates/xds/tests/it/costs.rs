@@ -576,6 +576,29 @@ fn instances_cannot_be_multiplied_by_ports() {
 }
 
 #[test]
+fn service_keeps_its_guaranteed_ports_while_another_has_all_further_ones() {
+    let service = |name: &str, tag: &str, ports: u16| {
+        let ports =
+            Value::from_iter((1..=ports).map(|port| json!({"port": port, "targetPort": 80})));
+        let spec = json!({"selector": {"dataplaneTags": {"kuma.io/service": tag}}, "ports": ports});
+        let mut service = policy("MeshService", name, spec);
+        service["labels"] = json!({"kuma.io/zone": cases::ZONE});
+        service
+    };
+
+    for (ports, expected_problems) in [(16, 0), (17, 1)] {
+        let services = [service("wide", SERVICE, 116), service("web", "web", ports)];
+        let mut resources = cases::resources(MESH);
+        for document in (0..323).map(pod).chain(services) {
+            resources.extend(cases::resources(&document.to_string()));
+        }
+
+        let world = World::new(cases::ZONE, Loopback::Denied, &cases::snapshot(&resources));
+        assert_eq!(world.problems_for(&web().key).len(), expected_problems, "{ports} ports");
+    }
+}
+
+#[test]
 fn large_policy_cannot_be_multiplied_by_inbounds() {
     let log = |name: &str, bytes: usize| {
         let file = |number| json!({"path": "/dev/stdout", "format": {"type": "Plain", "plain": format!("{number:0bytes$}")}});

@@ -1,3 +1,4 @@
+mod detached;
 mod policies;
 mod services;
 
@@ -34,7 +35,7 @@ async fn change_wakes_only_affected_proxies() {
     ];
     let woken = |affected: &Affected| {
         let mut announced = 0;
-        fanout.deliver(affected, Versions::default(), |keys| announced = keys.len());
+        fanout.deliver(affected, &IndexedVersions::default(), |keys| announced = keys.len());
         let works = mailboxes.each_ref().map(|mailbox| std::mem::take(&mut *mailbox.work()));
         let marks = works.map(|work| match (work.plan, work.endpoints.len()) {
             (true, _) => 'p',
@@ -239,7 +240,7 @@ impl TestZone {
             self.snapshot.put(Arc::new(resource));
         }
         let affected = self.world.update(&self.snapshot, &self.snapshot.since(&before));
-        self.fanout.deliver(&affected, self.world.versions(), |_| {});
+        self.fanout.deliver(&affected, &self.world.versions().into(), |_| {});
     }
 }
 

@@ -197,7 +197,7 @@ pub(crate) fn plan(
     planner.register_ingresses(connected, &view.world);
     let mut expiry = None;
     if context.is_leader {
-        expiry = planner.reconcile_services(&view.world);
+        expiry = planner.reconcile_services(view);
         planner.allocate_vips(&view.world);
     } else {
         // A deadline left over from leadership would never be cleared and would cause a busy loop.

@@ -120,7 +120,7 @@ impl ProxyStream {
         }
 
         let turn = self.zone.limits.planners.turn(Job::Update, self.plan_owner()).await;
-        let view = self.zone.views.borrow().clone();
+        let view = self.view();
         if !self.is_stored_in(&view) {
             return;
         }

@@ -413,6 +413,62 @@ async fn broken_mesh_holds_up_no_other() -> Result<()> {
     lab.finish()
 }
 
+/// Writes resources in order, without the analysis that `apply` asks for.
+async fn put_all(lab: &Lab, resources: impl Iterator<Item = Value>) -> Result<()> {
+    let operations = Vec::from_iter(resources.map(|resource| json!({"put": resource})));
+    for transaction in operations.chunks(128) {
+        let request = hyper::Request::post("/_transactions")
+            .header("content-type", "application/json")
+            .body(json!({"operations": transaction}).to_string())?;
+        lab.rest("remote-east")?.http().await?.send(request).await?.ok()?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn mesh_that_is_slow_to_index_holds_up_no_other() -> Result<()> {
+    let [slow_mesh, slow_permission] =
+        [MTLS_MESH, ALLOW_ALL].map(|text| text.replace("default", "slow"));
+    let topology = one_zone()
+        .manifests(&[MTLS_MESH, ALLOW_ALL, &slow_mesh, &slow_permission])
+        .workload("east", Workload::new("db").mesh("slow").upstream("db"));
+    let lab = Lab::loopback(topology).await?;
+    let db = lab.upstream("db", "db")?;
+    wait_status(&lab, "api", 200).await?;
+    wait_eq("db", 200, async || Ok(db.get("/").await?.status)).await?;
+
+    for subnet in 0..24 {
+        let dataplanes = (1..=250).map(|host| {
+            let address = format!("10.1.{subnet}.{host}");
+            let inbound =
+                json!({"port": 80, "tags": {"kuma.io/service": format!("idle-{subnet}")}});
+            let networking = json!({"address": address, "inbound": [inbound]});
+            json!({"type": "Dataplane", "mesh": "slow", "name": address, "networking": networking})
+        });
+        put_all(&lab, dataplanes).await?;
+    }
+    lab.apply(&slow_permission).await?;
+
+    // Each of these is compared with every Dataplane.
+    let services = (0..990).map(|number| {
+        let spec = json!({"selector": {"dataplaneTags": {"app": "none"}}, "ports": [{"port": 80}]});
+        json!({"type": "MeshService", "mesh": "slow", "name": format!("broad-{number}"), "spec": spec})
+    });
+    let denial = |mesh: &str| {
+        let from = json!({"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}});
+        json!({"type": "MeshTrafficPermission", "mesh": mesh, "name": "deny", "spec": {"from": [from]}})
+    };
+    put_all(&lab, services.chain([denial("slow")])).await?;
+
+    lab.apply(&denial("default").to_string()).await?;
+    assert_eq!(lab.upstream("web", "api")?.get("/").await?.status, 403);
+    assert_eq!(db.get("/").await?.status, 200, "the later denial overtakes the earlier one");
+
+    lab.apply(&slow_permission).await?;
+    assert_eq!(db.get("/").await?.status, 403, "a wait covers the earlier changes of its mesh");
+    lab.finish()
+}
+
 #[tokio::test]
 async fn safe_mode_deletes_a_resource_without_evaluating_it() -> Result<()> {
     let lab = Lab::loopback(one_zone()).await?;

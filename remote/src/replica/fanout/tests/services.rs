@@ -165,7 +165,7 @@ fn environment() -> Vec<Resource> {
 }
 
 impl TestZone {
-    fn transparent() -> Self {
+    pub(super) fn transparent() -> Self {
         let mut zone = Self::new();
         let initial = environment().into_iter().rev().chain(proxies().into_iter().take(5));
         initial.for_each(|resource| zone.change(resource, false));
@@ -190,7 +190,7 @@ impl TestZone {
         }
     }
 
-    fn connect(&self) -> Vec<TestProxy> {
+    pub(super) fn connect(&self) -> Vec<TestProxy> {
         let keys = PROXIES.map(|name| Key::new(Kind::Dataplane, "default", name));
         let keys = keys.into_iter().chain([Key::new(Kind::ZoneIngress, "", "east-1")]);
         let mut proxies: Vec<_> =
@@ -226,7 +226,7 @@ fn other_zone_cannot_join_a_local_mesh_service() {
     assert_eq!(zone.connect().remove(4).config, before);
 }
 
-fn change() -> impl Strategy<Value = (Resource, bool, bool)> {
+pub(super) fn change() -> impl Strategy<Value = (Resource, bool, bool)> {
     use prop::{bool::weighted, sample::select};
     let resource = prop_oneof![
         1 => select(environment()),

@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use higuma_meter::Limits;
 use higuma_model::spec::Dataplane;
 use higuma_model::testing::{dataplane, mesh, snapshot, zone_ingress};
 use higuma_model::{ClusterVersion, Loopback, Owner, vip};
@@ -42,13 +43,20 @@ impl Fixture {
         key
     }
 
-    /// Plans at `seconds` after the start, and applies the plan.
-    fn step(&mut self, seconds: u64, instance: &str) -> Plan {
+    fn view(&self) -> View {
         let mut snapshot = snapshot(self.resources.clone());
         while snapshot.cluster_version() < self.cluster_version {
             snapshot.upgrade(snapshot.cluster_version().next());
         }
-        let view = View::new("east", Loopback::Allowed, Arc::new(snapshot));
+        View::new("east", Loopback::Allowed, Arc::new(snapshot))
+    }
+
+    /// Plans at `seconds` after the start, and applies the plan.
+    fn step(&mut self, seconds: u64, instance: &str) -> Plan {
+        self.step_with(&self.view(), seconds, instance)
+    }
+
+    fn step_with(&mut self, view: &View, seconds: u64, instance: &str) -> Plan {
         let context = PlanContext {
             now: self.start + Duration::from_secs(seconds),
             settled_at: self.start + GRACE,
@@ -59,7 +67,7 @@ impl Fixture {
             is_leader: true,
             replicas: None,
         };
-        let plan = plan(&self.role, &view, &self.connected, &mut self.state, &context);
+        let plan = plan(&self.role, view, &self.connected, &mut self.state, &context);
         for operation in &plan.operations {
             self.apply(operation);
         }
@@ -512,4 +520,30 @@ fn meshes_take_turns_to_complete_large_mesh_services() {
     };
     assert_eq!(meshes_in_next_plan(), ["a", "a", "a", "b"]);
     assert_eq!(meshes_in_next_plan(), ["a", "a"]);
+}
+
+#[test]
+fn outdated_index_does_not_restore_a_deleted_mesh_service() {
+    let mut fixture = Fixture::new();
+    fixture.cluster_version = Kind::MeshService.info().since;
+    let spec = r#"{"selector":{"dataplaneTags":{"app":"web"}},"ports":[{"port":80}]}"#;
+    for name in ["deleted", "kept"] {
+        fixture.resources.push(Resource {
+            key: Key::new(Kind::MeshService, "default", name),
+            spec: higuma_model::Spec::Json(spec.into()),
+            ..mesh("default").resource(Owner::zone("east"), 2)
+        });
+    }
+
+    let before = fixture.view();
+    let mut snapshot = Snapshot::clone(&before.snapshot);
+    snapshot.remove(&Key::new(Kind::MeshService, "default", "deleted"), 3);
+    let exceeded = Limits { cpu_time: Duration::ZERO, ..Limits::UNLIMITED };
+    let detached = before.advance(Arc::new(snapshot), Arc::default(), Some(exceeded)).view;
+    assert_eq!(detached.world.service_updates().count(), 2, "both lack their state");
+
+    let plan = fixture.step_with(&detached, 0, "cp");
+    let written = plan.operations.iter().filter_map(crate::replica::registrar::key);
+    let services = written.filter(|key| key.kind() == Kind::MeshService);
+    assert_eq!(Vec::from_iter(services.map(Key::name)), ["kept"]);
 }
