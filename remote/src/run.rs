@@ -216,9 +216,10 @@ fn api(
     zone.api.get_or_init(|| Arc::downgrade(&api));
     zone.mirroring.register_metrics(metrics);
     expiry::monitor(&api, metrics, tasks);
-    tasks.spawn("pods", pods::follow(zone.clone()));
+    let ceilings = watch::Sender::default();
+    tasks.spawn("pods", pods::follow(zone.clone(), ceilings.subscribe()));
     if let Some(watcher) = &zone.kubernetes {
-        tasks.spawn("catch-up", catch_up::run(zone.clone(), watcher.clone()));
+        tasks.spawn("catch-up", catch_up::run(zone.clone(), watcher.clone(), ceilings));
     }
     tasks.spawn("importer", pods::import(zone.clone(), api.clone()));
     let kds_routes = match zone.role {

@@ -123,14 +123,15 @@ impl View {
     /// Takes in the progress of a detached mesh, and attaches it again if it has caught up.
     pub(crate) fn merge(&self, mesh: &Arc<str>, progress: Update) -> Update {
         let mut view = self.clone();
-        view.world.merge(mesh, &progress.view.world);
+        let mut affected = progress.affected;
+        affected.merge(view.world.merge(mesh, &progress.view.world));
 
         if view.world.detached_meshes().any(|detached| detached == mesh) {
             view.detached.insert(mesh.clone(), Arc::new(progress.view));
         } else {
             view.detached.remove(mesh);
         }
-        Update { view, affected: progress.affected }
+        Update { view, affected }
     }
 }
 

@@ -222,6 +222,11 @@ impl Cluster {
         proxies
     }
 
+    /// Returns whether a pod's labels are unknown, because its namespace has more objects than are read.
+    pub fn omits_pod(&self, identity: &PodIdentity) -> bool {
+        self.pods.is_omitted(&identity.namespace, &identity.name)
+    }
+
     /// Returns the names of the proxies whose pods changed while the zone had no room for them. Their meshes are unknown.
     pub fn changed_omitted_proxies(&self, before: &Self) -> BTreeSet<String> {
         let pods = self.pods.changed_omissions(&before.pods);

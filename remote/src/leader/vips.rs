@@ -22,6 +22,10 @@ pub(super) const RETENTION: Duration = Duration::from_secs(3600);
 const MAX_RETAINED: usize = 1024;
 const MAX_RETAINED_PER_NAMESPACE: usize = 64;
 
+/// How many VIPs of one mesh a plan writes, and how many it deletes. One VirtualOutbound can change thousands, and no
+/// proxy joins or leaves until the plan is stored. The write causes another plan, which continues.
+const VIPS_PER_TURN: usize = 256;
+
 /// The VIPs and the generated host names that an allocation ran on.
 pub(crate) type AllocationInputs = (OrdMap<Arc<str>, Arc<Vip>>, OrdSet<HostClaim>, Templates);
 
@@ -71,6 +75,35 @@ impl UnclaimedNames {
     }
 }
 
+/// The VIPs that each mesh changes in one plan.
+#[derive(Default)]
+struct VipTurns(BTreeMap<String, usize>);
+
+impl VipTurns {
+    /// Charges a change to one of the meshes that cause it, or returns false if it must wait for the next plan.
+    fn try_add(&mut self, before: Option<&Vip>, after: Option<&Vip>) -> bool {
+        let holder = |vip: Option<&Vip>, mesh: &str| vip?.services.get(mesh).cloned();
+        let meshes = before.into_iter().chain(after).flat_map(|vip| vip.services.keys());
+        let changed = meshes.filter(|mesh| holder(before, mesh) != holder(after, mesh));
+        let payer = changed.min_by_key(|mesh| self.0.get(*mesh).copied());
+
+        let used = self.0.entry(payer.cloned().unwrap_or_default()).or_default();
+        *used += 1;
+        *used <= VIPS_PER_TURN
+    }
+}
+
+/// Keeps one turn of each mesh. Any part of `changes` is valid, because no put takes the address of a stored record.
+fn limit_to_one_turn(changes: &mut Changes, stored: &OrdMap<Arc<str>, Arc<Vip>>) {
+    let before = |name: &str| stored.get(name).map(Arc::as_ref);
+
+    let mut puts = VipTurns::default();
+    changes.puts.retain(|(name, vip)| puts.try_add(before(name), Some(vip)));
+
+    let mut deletes = VipTurns::default();
+    changes.deletes.retain(|name| deletes.try_add(before(name), None));
+}
+
 impl Planner<'_> {
     /// Allocates VIPs for all services, including those in this plan. Reruns when the services or
     /// the VIPs change, or a name has been unclaimed for long enough.
@@ -111,10 +144,12 @@ impl Planner<'_> {
                 claim.zone.as_deref(),
             );
         }
-        let (changes, deadline) =
+        let (mut changes, deadline) =
             self.state.unclaimed_names.changes(world, &claims, self.context.now);
         self.state.vip_deadline = deadline;
         self.state.settled_vips = Some((vips.clone(), generated.clone(), templates));
+
+        limit_to_one_turn(&mut changes, vips);
         self.write_vips(changes);
     }
 

@@ -9,7 +9,7 @@ use higuma_model::spec::{MtlsProgress, Presence};
 use higuma_model::{Key, Kind, Role};
 use higuma_store::NodeId;
 
-use super::{MAX_LAGGARDS, merge_reports, report, skipped};
+use super::{MAX_LAGGARDS, merge_reports, policy_version, report, skipped};
 use crate::replica::acks::Proxies;
 use crate::replica::expiries;
 use crate::replica::peers::{PeerStatus, Peers};
@@ -90,7 +90,8 @@ impl Delivery {
         let peers: Vec<&PeerStatus> =
             peers.keys().filter_map(|id| responding(peers, *id)).collect();
         let own = report(role, &view.snapshot, proxies);
-        let report = merge_reports(own, peers.iter().filter_map(|status| status.report.clone()));
+        let mut report =
+            merge_reports(own, peers.iter().filter_map(|status| status.report.clone()));
 
         let serving = peers
             .iter()
@@ -103,6 +104,16 @@ impl Delivery {
                 connected.merge(&MeshVersions(status.mesh_versions.clone()))
             }
         }
+
+        // Other replicas may be further, but mTLS steps and skipped resources are known only from this view.
+        connected.lower(MeshVersions::ALL, view.snapshot.version());
+        let mut reported = MeshVersions(std::mem::take(&mut report.mesh_versions));
+        for (mesh, indexed) in view.versions().detached {
+            connected.lower(&mesh, indexed.local);
+            reported.lower(&mesh, policy_version(role, indexed));
+            report.version = report.version.min(policy_version(role, indexed));
+        }
+        report.mesh_versions = reported.0;
 
         let registered = &view.proxy_index.registered;
         let silent = registered.iter().filter(|(key, fingerprint)| {
@@ -220,7 +231,9 @@ fn add_silent(report: &mut ZoneReport, silent: &[Key], rejected: &BTreeSet<Key>)
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::time::Duration;
 
+    use higuma_meter::Limits;
     use higuma_model::resource::labels;
     use higuma_model::testing::{mesh, snapshot, zone_ingress};
     use higuma_model::{Loopback, Owner, Resource};
@@ -255,6 +268,20 @@ mod tests {
                 Delivery::new(&role, &view, &Proxies::default(), &peers, &BTreeSet::new()).report;
             assert_eq!((report.version, report.silent), expected, "{peers:?}");
         }
+    }
+
+    #[test]
+    fn replica_without_proxies_confirms_only_what_it_has_indexed() {
+        let plain = view([mesh("default").resource(Owner::Global, 3)]);
+        let with_mtls = snapshot([mesh("default").mtls("ca").resource(Owner::Global, 7)]);
+        let exceeded = Limits { cpu_time: Duration::ZERO, ..Limits::UNLIMITED };
+        let view = plain.advance(Arc::new(with_mtls), Arc::default(), Some(exceeded)).view;
+
+        let report = Some(ZoneReport { version: 7, proxies: 1, ..ZoneReport::default() });
+        let peers = single_peer(PeerStatus { report, ..PeerStatus::default() }, None);
+        let role = Role::Standalone("east".into());
+        let delivery = Delivery::new(&role, &view, &Proxies::default(), &peers, &BTreeSet::new());
+        assert_eq!([delivery.report.version, delivery.report.connected_version], [3, 3]);
     }
 
     #[test]

@@ -78,6 +78,8 @@ pub(crate) struct Proxies {
     pending_merges: BTreeMap<Arc<str>, Vec<PendingMerge>>,
     /// No later versions are reported as applied. See [`catch_up`](super::catch_up).
     ceiling: Option<Versions>,
+    /// The proxies that keep an earlier ceiling.
+    held: BTreeMap<Key, Versions>,
 }
 
 impl Proxies {
@@ -95,10 +97,18 @@ impl Proxies {
 
     /// Returns the versions that a proxy has applied, if any.
     pub(crate) fn applied(&self, key: &Key) -> Option<Versions> {
-        self.acknowledged(key).map(|versions| self.limit(versions))
+        let applied = self.limit(self.acknowledged(key)?);
+        Some(
+            self.held
+                .get(key)
+                .copied()
+                .filter(|held| held.local < applied.local)
+                .unwrap_or(applied),
+        )
     }
 
-    fn acknowledged(&self, key: &Key) -> Option<Versions> {
+    /// Like [`applied`](Self::applied), without any ceiling.
+    pub(crate) fn acknowledged(&self, key: &Key) -> Option<Versions> {
         let proxy = self.get(key)?;
         if proxy.is_behind() { proxy.applied } else { Some(self.dispatched.of(key.mesh())) }
     }
@@ -149,9 +159,10 @@ impl Proxies {
         lagging
     }
 
-    /// Returns the proxies with unacknowledged changes, in key order.
+    /// Returns the proxies with unacknowledged changes, and then those that are only [held](Acks::hold).
     pub(crate) fn behind(&self) -> impl Iterator<Item = (&Key, &AckState)> {
-        self.behind.iter().filter_map(|key| self.by_key.get_key_value(key))
+        let held = self.held.keys().filter(|key| !self.behind.contains(*key));
+        self.behind.iter().chain(held).filter_map(|key| self.by_key.get_key_value(key))
     }
 
     /// Returns the proxies with faults, in key order.
@@ -182,7 +193,7 @@ impl Proxies {
         for (mesh, lagging) in self.lagging_meshes() {
             versions.lower(mesh, select(lagging));
         }
-        for key in &self.behind {
+        for (key, _) in self.behind() {
             versions.lower(key.mesh(), self.applied(key).map_or(0, &select));
         }
         versions
@@ -197,7 +208,7 @@ impl Proxies {
 
         let mut behind = self.behind().filter(|(key, _)| *key != except && can_call(key.mesh()));
         is_current(self.dispatched.latest)
-            && behind.all(|(_, proxy)| proxy.applied.is_some_and(is_current))
+            && behind.all(|(key, _)| self.acknowledged(key).is_some_and(is_current))
             && self.lagging_meshes().into_iter().all(|(mesh, at)| is_current(at) || !can_call(mesh))
     }
 }
@@ -245,6 +256,18 @@ impl Acks {
     /// Limits the versions that are reported as applied.
     pub(crate) fn set_ceiling(&self, ceiling: Versions) {
         self.proxies().ceiling = Some(ceiling);
+        self.changed.send_replace(());
+    }
+
+    /// Keeps the current ceiling for one sidecar, until it is [released](Self::release).
+    pub(crate) fn hold(&self, key: &Key) {
+        let mut proxies = self.proxies();
+        let ceiling = proxies.ceiling.unwrap_or_default();
+        proxies.held.insert(key.clone(), ceiling);
+    }
+
+    pub(crate) fn release(&self, key: &Key) {
+        self.proxies().held.remove(key);
         self.changed.send_replace(());
     }
 

@@ -6,15 +6,21 @@ use std::time::Duration;
 
 use higuma_kubernetes::Watcher;
 use higuma_model::{Key, Kind, Snapshot};
+use higuma_xds::Versions;
+use tokio::sync::watch;
 
 use crate::zone::Zone;
 
 /// Each catch-up writes to the API server.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs until the zone stops.
-pub(crate) async fn run(zone: Arc<Zone>, watcher: Watcher) -> anyhow::Result<()> {
-    zone.stop.run_until_cancelled(raise_ceiling(&zone, &watcher)).await;
+/// Publishes the versions that the watches have caught up with, until the zone stops.
+pub(crate) async fn run(
+    zone: Arc<Zone>,
+    watcher: Watcher,
+    ceilings: watch::Sender<Versions>,
+) -> anyhow::Result<()> {
+    zone.stop.run_until_cancelled(raise_ceiling(&zone, &watcher, &ceilings)).await;
     Ok(())
 }
 
@@ -23,7 +29,7 @@ fn selects_proxies(key: &Key) -> bool {
     key.kind().info().policy.is_some() || matches!(key.kind(), Kind::Mesh | Kind::MeshIdentity)
 }
 
-async fn raise_ceiling(zone: &Zone, watcher: &Watcher) {
+async fn raise_ceiling(zone: &Zone, watcher: &Watcher, ceilings: &watch::Sender<Versions>) {
     let mut views = zone.views.clone();
     let mut confirmed: Option<Arc<Snapshot>> = None;
     loop {
@@ -38,7 +44,7 @@ async fn raise_ceiling(zone: &Zone, watcher: &Watcher) {
         if has_new_policy {
             watcher.catch_up().await;
         }
-        zone.acks.set_ceiling(versions);
+        ceilings.send_replace(versions);
 
         if has_new_policy {
             tokio::time::sleep(MIN_INTERVAL).await;

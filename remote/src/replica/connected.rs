@@ -263,7 +263,7 @@ impl ConnectedProxies {
             if admitted.is_err() {
                 return false;
             }
-            if self.leaving().get(&proxy.verified, &proxy.instance).is_some() {
+            if self.has_asked_to_leave(&proxy) {
                 proxy.membership = Membership::Leaving;
             }
             if let Some((_, report)) = self.reports().get(&proxy.verified, &proxy.instance) {
@@ -332,6 +332,11 @@ impl ConnectedProxies {
             true
         });
         is_connected
+    }
+
+    /// Returns whether the agent of a proxy has called [`leave`](Self::leave), even if its stream has closed since.
+    pub(super) fn has_asked_to_leave(&self, proxy: &ConnectedProxy) -> bool {
+        self.leaving().get(&proxy.verified, &proxy.instance).is_some()
     }
 
     /// Marks a proxy as leaving, but only for one of its streams.

@@ -23,6 +23,7 @@ pub(crate) mod limits;
 pub(crate) mod metrics;
 mod packed;
 pub(crate) mod peers;
+mod pod_changes;
 pub(crate) mod pods;
 mod process;
 pub(crate) mod proxy_index;

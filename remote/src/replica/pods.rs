@@ -15,6 +15,7 @@ use higuma_model::{Key, Kind, QuotaExceeded, Rejection, Resource, Snapshot, quot
 use higuma_rest::{Api, stateful_set};
 use higuma_serve::{Readiness, Tasks, run_blocking};
 use higuma_store::Store;
+use higuma_xds::Versions;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
@@ -24,6 +25,7 @@ use crate::leader::wait_for_leadership;
 use crate::replica::authn::Principal;
 use crate::replica::connected::{ConnectedProxy, ProxyTable};
 use crate::replica::handshake::{AdmissionError, check_document};
+use crate::replica::pod_changes::{Comparison, PodChanges};
 use crate::replica::registrar::plan::insight_key;
 use crate::replica::verified::{VerifiedProxy, VerifyError};
 use crate::zone::Zone;
@@ -35,6 +37,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Interval between attempts to admit the changes of pods that were rejected, or whose namespace is full.
 const ADMISSION_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between checks of whether changed pods are stored and acknowledged. Each acknowledgment is too often.
+const CHANGE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Starts watching the cluster. Returns `None` outside Kubernetes.
 pub(crate) async fn watch(
@@ -55,9 +59,14 @@ pub(crate) async fn watch(
     Ok(Some(watcher))
 }
 
-/// Keeps the connected proxies in line with their pods, until the zone stops.
-pub(crate) async fn follow(zone: Arc<Zone>) -> anyhow::Result<()> {
-    zone.stop.run_until_cancelled(async { follow_pods(&zone, started(&zone).await).await }).await;
+/// Keeps the connected proxies in line with their pods, until the zone stops. It applies each of the `ceilings` once
+/// it knows which pods have changed before that.
+pub(crate) async fn follow(
+    zone: Arc<Zone>,
+    ceilings: watch::Receiver<Versions>,
+) -> anyhow::Result<()> {
+    let following = async { follow_pods(&zone, started(&zone).await, ceilings).await };
+    zone.stop.run_until_cancelled(following).await;
     Ok(())
 }
 
@@ -87,7 +96,11 @@ pub(super) fn check_current(zone: &Zone, caller: &Principal) -> Result<(), Statu
     }
 }
 
-async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
+async fn follow_pods(
+    zone: &Zone,
+    watcher: &Watcher,
+    mut ceilings: watch::Receiver<Versions>,
+) -> Infallible {
     let mut clusters = watcher.cluster();
     let mut tables = zone.connected.watch();
     let mut snapshots = zone.store.watch();
@@ -100,8 +113,12 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
     let mut not_admitted = BTreeSet::new();
     let mut queue = NamespaceQueue::default();
     let mut next_retry = Instant::now();
+    let mut changes = PodChanges::new(zone.acks.clone());
+    let mut next_poll = Instant::now();
 
     loop {
+        // The cluster must be at least as new as this.
+        let ceiling = *ceilings.borrow_and_update();
         let cluster = clusters.borrow_and_update().clone();
         let table = tables.borrow_and_update().clone();
         let now = Instant::now();
@@ -123,20 +140,38 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
             keys.append(&mut not_admitted);
             next_retry = now + ADMISSION_RETRY_INTERVAL;
         }
+        if now >= next_poll {
+            keys.extend(changes.poll(&zone.store.snapshot()));
+            next_poll = now + CHANGE_POLL_INTERVAL;
+        }
+
+        for key in &keys {
+            changes.begin(key);
+        }
+        zone.acks.set_ceiling(ceiling);
         queue.extend(keys);
 
         run_blocking(|| {
             for key in queue.next_round() {
                 let deadline = waiting.remove(&key).unwrap_or(now + REPLACEMENT_TIMEOUT);
-                let Some(proxy) = table.get(&key) else { continue };
-                match refresh(zone, proxy, now < deadline) {
-                    PodState::Settled => {}
-                    PodState::AwaitsReplacement => {
-                        waiting.insert(key, deadline);
-                    }
-                    PodState::NotAdmitted => {
-                        not_admitted.insert(key);
-                    }
+                let snapshot = zone.store.snapshot();
+                let state = table
+                    .get(&key)
+                    .map_or(PodState::Settled, |proxy| refresh(zone, proxy, now < deadline));
+
+                let refreshed = tables.borrow().get(&key).cloned();
+                let comparison = refreshed.map_or(Comparison::Absent, |proxy| {
+                    compare(&proxy, state, &cluster, &snapshot)
+                });
+                changes.record(&key, comparison);
+
+                if state == PodState::AwaitsReplacement {
+                    waiting.insert(key, deadline);
+                } else if state == PodState::NotAdmitted
+                    || matches!(comparison, Comparison::Differs { .. })
+                {
+                    // Other pods may use up a quota before the registrar gets to this one.
+                    not_admitted.insert(key);
                 }
             }
         });
@@ -149,6 +184,8 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
         tokio::select! {
             _ = clusters.changed() => {}
             _ = tables.changed() => {}
+            Ok(()) = ceilings.changed() => {}
+            () = sleep_until(next_poll), if !changes.is_empty() => {}
             Ok(()) = snapshots.changed(), if !waiting.is_empty() => snapshots.mark_changed(),
             () = tokio::task::yield_now(), if !queue.is_empty() => {}
             () = sleep_until(next.unwrap_or(now)), if next.is_some() => {}
@@ -197,12 +234,36 @@ impl NamespaceQueue {
 }
 
 /// What a pod's proxy depends on, besides its cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum PodState {
     Settled,
     /// It must be derived again when the store changes.
     AwaitsReplacement,
     /// It must be derived again periodically.
     NotAdmitted,
+}
+
+/// Compares the proxy of a pod with its Dataplane in `snapshot`.
+fn compare(
+    proxy: &ConnectedProxy,
+    state: PodState,
+    cluster: &Cluster,
+    snapshot: &Snapshot,
+) -> Comparison {
+    let verified = &proxy.verified;
+    let Some(pod) = verified.principal().pod() else { return Comparison::Absent };
+    let Some(stored) = snapshot.get(verified.key()).filter(|_| !proxy.is_leaving()) else {
+        return Comparison::Absent;
+    };
+
+    // A rejected Service has no inbound that a policy could miss.
+    let has_services = state == PodState::NotAdmitted || verified.is_registered(snapshot);
+    let stored_at = stored.modified_at;
+    if has_services && verified.has_labels_of(stored) && !cluster.omits_pod(pod) {
+        Comparison::Matches { stored_at }
+    } else {
+        Comparison::Differs { stored_at }
+    }
 }
 
 /// Derives the proxy of a pod again.

@@ -59,7 +59,8 @@ pub(crate) async fn run(zone: Arc<Zone>) -> anyhow::Result<()> {
             let credential = proxy.verified.principal().credential()?;
             credential.check(zone.trust(&view.snapshot), context.time).err()
         };
-        departed.evict(&proxies, &view.snapshot, token_error, &mut plan);
+        let has_left = |proxy: &ConnectedProxy| zone.connected.has_asked_to_leave(proxy);
+        departed.evict(&proxies, &view.snapshot, token_error, has_left, &mut plan);
         let failed = match write(&zone, &plan.checks, plan.operations).await {
             Ok(Some(version)) => {
                 state.commit_claims(plan.claims);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use higuma_kubernetes::{PodError, PodProxy};
 use higuma_model::spec::{Dataplane, VERIFIED_WORKLOAD_LABEL};
 use higuma_model::{
-    Document, Key, Kind, Role, Snapshot, Spec, Violation, check, count_values, labels,
+    Document, Key, Kind, Resource, Role, Snapshot, Spec, Violation, check, count_values, labels,
 };
 
 use crate::replica::authn::{AuthnError, Principal, RequestAuth};
@@ -161,6 +161,15 @@ impl VerifiedProxy {
         caller.key() == self.key() && (caller.has_grant_of(&self.principal) || covers())
     }
 
+    /// Returns whether `stored` has the same labels and tags, apart from those that the mesh itself defines.
+    pub(super) fn has_labels_of(&self, stored: &Resource) -> bool {
+        let document = self.document.unpack();
+        let own = canonical(&self.role, &document).unwrap_or_default();
+        let other = stored.decode::<Dataplane>().unwrap_or_default();
+        user_defined(&document.labels) == user_defined(&stored.labels)
+            && user_defined(tags(&own)) == user_defined(tags(&other))
+    }
+
     /// Returns whether the proxy is stored with exactly the identity that it requests.
     pub(super) fn is_registered(&self, snapshot: &Snapshot) -> bool {
         let key = self.key();
@@ -169,6 +178,13 @@ impl VerifiedProxy {
                 || stored.decode().is_ok_and(|dataplane| uris(key, &dataplane) == self.uris)
         })
     }
+}
+
+fn user_defined<'a>(
+    pairs: impl IntoIterator<Item = (&'a String, &'a String)>,
+) -> Vec<(&'a String, &'a String)> {
+    let is_reserved = |key: &str| key.contains("kuma.io/") || key.contains(RESERVED_LABELS);
+    pairs.into_iter().filter(|(key, _)| !is_reserved(key)).collect()
 }
 
 /// Counts unknown fields too, because the Dataplane of a connected proxy is kept as it was sent.

@@ -8,7 +8,7 @@ use futures::FutureExt as _;
 use kube::api::DynamicObject;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::probe::Probed;
+use super::probe::{Probed, has_reached};
 use super::{REQUEST_TIMEOUT, Watcher, backoff};
 use crate::cluster::{Cluster, Entry, Table};
 use crate::collection::{Change, Collection, Event, RESPONSE_TIMEOUT, RequestError};
@@ -60,15 +60,20 @@ impl<T: Retained> Mirror<T> {
         let mut resumable: Option<Position> = None;
         let mut delays = backoff();
         let mut has_warned = false;
+        let mut not_older_than = None;
 
         loop {
             let position = match resumable.take() {
                 Some(position) => Ok(position),
-                None => self.list().await,
+                None => {
+                    not_older_than = self.version_to_list(not_older_than).await;
+                    self.list(not_older_than.as_deref()).await
+                }
             };
 
             let error = match position {
                 Ok(mut position) => {
+                    not_older_than = None;
                     let started = Instant::now();
                     let result = self.watch(&mut position).await;
                     if started.elapsed() >= STABLE_AFTER {
@@ -103,21 +108,27 @@ impl<T: Retained> Mirror<T> {
         }
     }
 
-    /// Replaces the table.
-    async fn list(&self) -> Result<Position, RequestError> {
-        let kind = self.collection.kind();
-        let not_older_than = match self.probed {
-            Some(probed) => self.watcher.probe(probed).await.ok().flatten(),
-            None => None,
-        };
+    /// Returns the resource version that the API server's cache must have for a list, or `None` to list from etcd.
+    ///
+    /// A retry keeps the `previous` one, because a cache that lags steadily never has the latest. Only a restore of
+    /// etcd, which lowers the versions, replaces it.
+    async fn version_to_list(&self, previous: Option<String>) -> Option<String> {
+        let Ok(latest) = self.watcher.probe(self.probed?).await else { return previous };
+        let latest = latest?;
+        let previous = previous.filter(|previous| has_reached(&latest, previous));
+        Some(previous.unwrap_or(latest))
+    }
 
+    /// Replaces the table.
+    async fn list(&self, not_older_than: Option<&str>) -> Result<Position, RequestError> {
+        let kind = self.collection.kind();
         self.watcher.usage().release_all(kind);
         let mut listed = Table::default();
         let add = |object: DynamicObject| {
             listed.set(T::key(&object), self.retain(object));
         };
         let resource_version = match not_older_than {
-            Some(version) => self.collection.list_cached(&version, add).await?,
+            Some(version) => self.collection.list_cached(version, add).await?,
             None => self.collection.list(add).await?,
         };
 

@@ -3,8 +3,6 @@
 //! A silent watch may be idle, or the API server may be minutes behind etcd, and most clusters offer no way to ask. So
 //! the control plane annotates its own pod and Service, and waits until those changes arrive after all earlier ones.
 
-use std::time::Duration;
-
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -14,8 +12,6 @@ use crate::api::Type;
 use crate::collection::{Collection, RequestError};
 
 const PROBE_ANNOTATION: &str = "higuma.io/watch-probe";
-/// After a backlog, the zone needs about this long to store and distribute its last changes.
-const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// A kind of which the control plane has an object of its own.
 #[derive(Clone, Copy)]
@@ -34,7 +30,7 @@ impl Probed {
 }
 
 /// Kubernetes 1.35 guarantees that resource versions are increasing integers, as they have always been with etcd.
-fn has_reached(position: &str, wanted: &str) -> bool {
+pub(super) fn has_reached(position: &str, wanted: &str) -> bool {
     match (position.parse::<u128>(), wanted.parse::<u128>()) {
         (Ok(position), Ok(wanted)) => position >= wanted,
         _ => true,
@@ -47,15 +43,11 @@ impl Watcher {
     /// Returns early if the API server is unavailable, because a zone does not depend on it, or if it refuses the probe,
     /// which [`problem`](Self::problem) then reports. Only one call may be in progress.
     pub async fn catch_up(&self) {
-        let started = Instant::now();
-        self.lags().catching_up_since = Some(started);
+        self.lags().catching_up_since = Some(Instant::now());
         self.lags().probe_refusal = None;
 
         let both = async {
             tokio::join!(self.catch_up_with(Probed::Pod), self.catch_up_with(Probed::Service));
-            if started.elapsed() >= SETTLE_TIME {
-                sleep(SETTLE_TIME).await;
-            }
         };
         tokio::select! {
             () = self.wait_for_outage() => {}

@@ -341,3 +341,31 @@ async fn reads_protobuf_in_any_chunks_and_with_invalid_utf8() {
         assert_eq!(cluster.namespaces.get("", name).unwrap().mesh.as_deref(), Some("a\u{fffd}"));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn lists_from_a_cache_that_always_lags() {
+    const LAG_SECONDS: u64 = 20;
+
+    // The resource version is the time in seconds.
+    let started = Instant::now();
+    let respond = move |method: http::Method, uri: Uri| async move {
+        let latest = started.elapsed().as_secs();
+        let mut parameters = uri.query().unwrap_or_default().split('&');
+        let wanted =
+            parameters.find_map(|pair| pair.strip_prefix("resourceVersion=")?.parse::<u64>().ok());
+        if method == http::Method::GET && wanted.is_some_and(|wanted| wanted + LAG_SECONDS > latest)
+        {
+            return StatusCode::GATEWAY_TIMEOUT.into_response();
+        }
+
+        let metadata = json!({"uid": "1", "resourceVersion": latest.to_string()});
+        Json(json!({"metadata": metadata, "items": []})).into_response()
+    };
+    let mut watcher = watcher_for(Router::new().fallback(respond));
+    Arc::make_mut(&mut watcher.placement).pod_name = Some("own".to_owned());
+
+    let pods = Collection::new(&watcher.client, Type::core("Pod"), "");
+    let mirror = Mirror::new(&watcher, pods, |cluster| &mut cluster.pods);
+    tokio::time::timeout(RUN_TIME, mirror.listing_from_cache(Probed::Pod).run()).await.unwrap_err();
+    assert!(watcher.cluster.borrow().pods.cluster.is_some());
+}

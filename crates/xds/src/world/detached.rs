@@ -5,7 +5,7 @@ use std::sync::Arc;
 use higuma_model::Key;
 use imbl::{OrdSet, ordmap, ordset};
 
-use super::World;
+use super::{Affected, World};
 
 /// The meshes that a `World` keeps up to date.
 #[derive(Debug, Clone)]
@@ -47,8 +47,8 @@ impl World {
     }
 
     /// Replaces a detached mesh with its state in `fork`. If that has the same snapshot and DNS results, later updates
-    /// include the mesh again.
-    pub fn merge(&mut self, mesh: &Arc<str>, fork: &Self) {
+    /// include the mesh again. Returns the affected proxies that `fork` could not report, because they are newer.
+    pub fn merge(&mut self, mesh: &Arc<str>, fork: &Self) -> Affected {
         self.copy_mesh(mesh, fork);
         self.versions.merges += 1;
 
@@ -57,6 +57,12 @@ impl World {
             && Arc::ptr_eq(&fork.hosts, &self.hosts);
         if has_caught_up && let Coverage::Except(detached) = &mut self.coverage {
             detached.remove(mesh);
+        }
+
+        let newer = self.egresses.iter().filter(|egress| !fork.egresses.contains(egress));
+        Affected {
+            proxies: newer.map(|egress| egress.key.clone()).collect(),
+            ..Affected::default()
         }
     }
 

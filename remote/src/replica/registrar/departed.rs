@@ -1,10 +1,11 @@
 //! Keeps silent proxies whose token is revoked, or whose signing key is deleted, from being used as a last
-//! resort. Only the replica that held the stream knows the credential. Performs no I/O.
+//! resort. Also removes those that left and disconnected between two plans. Only the replica that held the stream knows either.
+//! Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use higuma_model::spec::Presence;
-use higuma_model::{Check, Key, Kind, Operation, Snapshot};
+use higuma_model::{Check, Key, Kind, Operation, Resource, Snapshot};
 use higuma_tokens::TokenError;
 
 use super::plan::{Plan, insight_key};
@@ -25,6 +26,7 @@ impl DepartedProxies {
         connected: &ProxyTable,
         snapshot: &Snapshot,
         token_error: impl Fn(&ConnectedProxy) -> Option<TokenError>,
+        has_left: impl Fn(&ConnectedProxy) -> bool,
         plan: &mut Plan,
     ) {
         for key in connected.changed_since(&self.connected) {
@@ -48,22 +50,27 @@ impl DepartedProxies {
                 snapshot.get(key).filter(|stored| stored.is_silent() && !written.contains(key));
             let Some(stored) = stored else { continue };
 
+            if has_left(proxy) {
+                delete(stored, plan);
+                continue;
+            }
+
             match token_error(proxy) {
                 // Only a revocation makes the agent close its listeners.
                 Some(TokenError::UnknownKey(_)) if key.kind() == Kind::Dataplane => {
                     plan.mark_not_ready(stored)
                 }
-                Some(TokenError::UnknownKey(_) | TokenError::Revoked) => {
-                    plan.checks.push(Check::Unchanged {
-                        key: key.clone(),
-                        modified_at: stored.modified_at,
-                    });
-                    plan.operations.extend([key.clone(), insight_key(key)].map(Operation::Delete));
-                }
+                Some(TokenError::UnknownKey(_) | TokenError::Revoked) => delete(stored, plan),
                 _ => {}
             }
         }
     }
+}
+
+fn delete(stored: &Resource, plan: &mut Plan) {
+    let key = &stored.key;
+    plan.checks.push(Check::Unchanged { key: key.clone(), modified_at: stored.modified_at });
+    plan.operations.extend([key.clone(), insight_key(key)].map(Operation::Delete));
 }
 
 #[cfg(test)]
@@ -73,6 +80,22 @@ mod tests {
     use higuma_model::{Owner, Timestamp};
 
     use super::*;
+
+    #[test]
+    fn removes_silent_proxy_whose_leave_no_plan_has_seen() {
+        let web = dataplane("web-1").tag("kuma.io/service", "web").inbound(80);
+        let document = web.clone().document();
+        let key = document.key();
+        let mut connected = ProxyTable::default();
+        connected.insert(key.clone(), ConnectedProxy::new(1, "i", document, Timestamp(0)));
+        let state = snapshot([web.label(labels::SILENT, "true").resource(Owner::zone("east"), 1)]);
+
+        let mut departed = DepartedProxies::default();
+        let mut plan = Plan::default();
+        departed.evict(&connected, &state, |_| None, |_| false, &mut plan);
+        departed.evict(&ProxyTable::default(), &state, |_| None, |_| true, &mut plan);
+        assert!(plan.operations.contains(&Operation::Delete(key)));
+    }
 
     #[test]
     fn removes_revoked_proxy_once_silent() {
@@ -91,7 +114,13 @@ mod tests {
             ("reconnected", &connected, &silent, true, false),
         ] {
             let mut plan = Plan::default();
-            departed.evict(proxies, state, |_| revoked.then_some(TokenError::Revoked), &mut plan);
+            departed.evict(
+                proxies,
+                state,
+                |_| revoked.then_some(TokenError::Revoked),
+                |_| false,
+                &mut plan,
+            );
             assert_eq!(
                 plan.operations.contains(&Operation::Delete(key.clone())),
                 removed,

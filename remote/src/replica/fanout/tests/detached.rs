@@ -186,3 +186,25 @@ fn other_meshes_advance_while_one_is_detached() {
     assert!(!view.is_indexed(&slow));
     assert!(view.is_indexed(&other));
 }
+
+#[test]
+fn merge_affects_an_egress_that_registered_meanwhile() {
+    let mut indexer = Indexer::new();
+    let spec = serde_json::json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": "7s"}}]});
+    indexer.handle(Event::Put(policy(Kind::MeshTimeout, "all", spec)));
+    indexer.handle(Event::Index { cpu_time: Duration::ZERO });
+    indexer.handle(Event::Continue { mesh: "default" });
+
+    let key = Key::new(Kind::ZoneEgress, "", "egress");
+    indexer.handle(Event::Put(Resource {
+        key: key.clone(),
+        spec: Spec::Json(r#"{"networking":{"address":"10.0.0.7","port":10002}}"#.into()),
+        ..mesh("default").resource(Owner::zone("east"), 1)
+    }));
+    indexer.handle(Event::Index { cpu_time: Duration::MAX });
+    let mailbox = indexer.fanout.join(&key, 1);
+    mailbox.take();
+
+    indexer.handle(Event::Continue { mesh: "default" });
+    assert!(mailbox.take().plan);
+}

@@ -547,3 +547,22 @@ fn outdated_index_does_not_restore_a_deleted_mesh_service() {
     let services = written.filter(|key| key.kind() == Kind::MeshService);
     assert_eq!(Vec::from_iter(services.map(Key::name)), ["kept"]);
 }
+
+#[test]
+fn meshes_take_turns_at_allocating_vips() {
+    let mut fixture = Fixture::new();
+    fixture.resources.push(mesh("busy").resource(Owner::Global, 1));
+    for number in 0..600 {
+        let name = format!("api-{number}");
+        let api = dataplane(&name).mesh("busy").tag(SERVICE_TAG, &name).inbound(80);
+        fixture.resources.push(api.resource(Owner::zone("east"), 2));
+    }
+    fixture.connect(1);
+
+    for expected in [257, 513, 601] {
+        fixture.step(0, "cp");
+        let vips = fixture.resources.iter().filter(|stored| stored.key.kind() == Kind::Vip);
+        assert_eq!(vips.count(), expected);
+        assert!(fixture.names().contains(&"web.mesh"));
+    }
+}

@@ -116,7 +116,20 @@ async fn check_constraints(cluster: &Cluster) -> Result<()> {
         "{headers}"
     );
 
+    // A denial of the new label misses the pod until the zone has stored that label.
+    let from = json!({"kind": "MeshSubset", "tags": {"team": "admin"}});
+    let denial = json!({
+        "apiVersion": "kuma.io/v1alpha1", "kind": "MeshTrafficPermission", "metadata": {"name": "no-admin"},
+        "spec": {"from": [{"targetRef": from, "default": {"action": "Deny"}}]},
+    });
+    cluster.sh("kubectl -n shop apply -f -").stdin(&denial.to_string()).ok().await?;
+    let wait = "kubectl -n shop wait meshtrafficpermission/no-admin";
+    cluster.run(&format!("{wait} --for=condition=Accepted --timeout 100s")).await?;
+    cluster.run(&format!("! {wait} --for=condition=Converged --timeout 5s")).await?;
+
     set_constraints(Value::Null).await?;
+    cluster.run(&format!("{wait} --for=condition=Converged --timeout 100s")).await?;
+    cluster.run("kubectl -n shop delete meshtrafficpermission no-admin").await?;
     cluster.wait_for(&call("web", "api/?headers"), "kuma://team/admin").await.map(drop)
 }
 
