@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use higuma_model::labels::{self, NAMESPACE};
-use higuma_model::spec::{Dataplane, PROTOCOL_TAG, ZONE_TAG};
+use higuma_model::spec::{Dataplane, PROTOCOL_TAG, Tags, ZONE_TAG};
 use higuma_model::{Key, Labels};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -95,7 +95,7 @@ pub enum ClaimMismatch {
     #[error("the credential is for workload {0:?}, but the proxy's {WORKLOAD} label is {1:?}")]
     Workload(String, String),
     #[error(
-        "the credential is not for namespace {0:?}: remove the label {NAMESPACE}, or issue the \
+        "the credential is not for namespace {0:?}: remove the label or tag {NAMESPACE}, or issue the \
          credential with --tag {NAMESPACE}={0}"
     )]
     Namespace(String),
@@ -130,10 +130,7 @@ impl DataplaneClaims {
         dataplane: &Dataplane,
     ) -> Result<(), ClaimMismatch> {
         self.check_key(key)?;
-        let networking = &dataplane.networking;
-        let inbounds = networking.inbound.iter().map(|inbound| &inbound.tags);
-        let tag_sets: Vec<_> =
-            inbounds.chain(networking.gateway.iter().map(|gateway| &gateway.tags)).collect();
+        let tag_sets = tag_sets(dataplane);
         for (tag, allowed) in &self.tags {
             let actual: BTreeSet<_> = tag_sets.iter().filter_map(|tags| tags.get(tag)).collect();
             if actual.is_empty() {
@@ -153,15 +150,32 @@ impl DataplaneClaims {
                 return Err(ClaimMismatch::PartlyTagged(tag.clone()));
             }
         }
-        let is_bound = |name| self.tags.get(NAMESPACE).is_some_and(|bound| bound.contains(name));
-        if let Some(namespace) = labels.get(NAMESPACE).filter(|name| !is_bound(name)) {
-            return Err(ClaimMismatch::Namespace(namespace.clone()));
-        }
+        self.check_namespace(labels.get(NAMESPACE))?;
         let workload = labels.get(WORKLOAD).map_or("", String::as_str);
         if !self.workload.is_empty() && self.workload != workload {
             return Err(ClaimMismatch::Workload(self.workload.clone(), workload.to_owned()));
         }
         Ok(())
+    }
+
+    /// Checks that a proxy asks for no namespace that the claims do not list. Permissions trust that tag, because the
+    /// zone verifies it for pods.
+    ///
+    /// # Errors
+    /// Returns the first such namespace.
+    pub fn check_namespace_tags(&self, dataplane: &Dataplane) -> Result<(), ClaimMismatch> {
+        for tags in tag_sets(dataplane) {
+            self.check_namespace(tags.get(NAMESPACE))?;
+        }
+        Ok(())
+    }
+
+    fn check_namespace(&self, namespace: Option<&String>) -> Result<(), ClaimMismatch> {
+        let is_bound = |name| self.tags.get(NAMESPACE).is_some_and(|bound| bound.contains(name));
+        match namespace {
+            Some(name) if !is_bound(name) => Err(ClaimMismatch::Namespace(name.clone())),
+            _ => Ok(()),
+        }
     }
 
     /// Checks the labels that a proxy asks for, which can select it into MeshServices and MeshIdentities. An operator
@@ -193,6 +207,13 @@ impl DataplaneClaims {
         }
         Ok(())
     }
+}
+
+/// Returns the tags of each inbound, and of the gateway.
+fn tag_sets(dataplane: &Dataplane) -> Vec<&Tags> {
+    let networking = &dataplane.networking;
+    let inbounds = networking.inbound.iter().map(|inbound| &inbound.tags);
+    inbounds.chain(networking.gateway.iter().map(|gateway| &gateway.tags)).collect()
 }
 
 /// Deserializes `null`, which Kuma writes for an empty tag map, as the default value.

@@ -20,6 +20,9 @@ const MAX_SERVICES: usize = 50;
 /// Maximum number of warnings about policies without effect.
 const MAX_PROBLEMS: usize = 10;
 
+/// Stands in for the service of connections that leave the mesh.
+const PASSTHROUGH: &str = "passthrough destinations";
+
 /// The differences between the plans before and after a change.
 #[derive(Default)]
 struct Findings {
@@ -29,6 +32,12 @@ struct Findings {
     problems: BTreeSet<Problem>,
     compared_listeners: usize,
     unchecked_proxies: usize,
+}
+
+impl Findings {
+    fn add_disruption(&mut self, mesh: &str, cause: CloseReason, service: &str) {
+        self.disrupted.entry((mesh.into(), cause)).or_default().insert(service.to_owned());
+    }
 }
 
 /// Returns warnings about connections that may still be permitted but are closed when the global or
@@ -115,8 +124,8 @@ fn compare_egress(worlds: [&World; 2], mesh: &str, findings: &mut Findings) {
             before.access != after.access && before.access.get(old) != after.access.get(new)
         });
         if is_changed {
-            let cause = (mesh.into(), CloseReason::EgressPermissionsChanged);
-            findings.disrupted.entry(cause).or_default().insert(service.display_name());
+            let cause = CloseReason::EgressPermissionsChanged;
+            findings.add_disruption(mesh, cause, &service.display_name());
         }
     }
 }
@@ -158,9 +167,11 @@ fn compare(worlds: [&World; 2], key: &Key, by_name: bool, findings: &mut Finding
             None if by_name && old.direction == plan::Direction::Outbound => None,
             None => Some(CloseReason::ListenerReplaced),
         };
-        if let Some((cause, service)) = cause.zip(old.service.as_ref()) {
-            let services = findings.disrupted.entry((key.mesh().into(), cause)).or_default();
-            services.insert(service.to_string());
+        let Some(cause) = cause else { continue };
+        if let Some(service) = &old.service {
+            findings.add_disruption(key.mesh(), cause, service);
+        } else if old.passes_traffic_out() {
+            findings.add_disruption(key.mesh(), CloseReason::PassthroughChanged, PASSTHROUGH);
         }
     }
     let known: BTreeSet<_> = before.problems.iter().chain(&before.overridden).collect();
@@ -190,6 +201,7 @@ fn warning(mesh: &str, cause: CloseReason, services: &BTreeSet<String>) -> Strin
         CloseReason::EgressPermissionsChanged => {
             "an egress reconnects all callers when their permissions change"
         }
+        CloseReason::PassthroughChanged => "it changes the rules that allowed some of them",
         CloseReason::MtlsToggled => "it turns mTLS on or off",
         CloseReason::ListenerReplaced => {
             "it replaces a listener, as a new protocol, port or HTTP access log does"

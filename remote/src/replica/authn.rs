@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 
 use clap::ValueEnum;
+use higuma_api::rejection::NOT_REGISTERED;
 use higuma_kubernetes::{POD_UID_LABEL, PodIdentity};
 use higuma_model::spec::Dataplane;
 use higuma_model::{Key, Kind, Labels, Snapshot};
@@ -43,6 +44,19 @@ pub(crate) enum AuthnError {
     PodToken(TokenError),
     #[error("the service account token is not that of the pod which runs this proxy")]
     OtherPod,
+    #[error(
+        "{NOT_REGISTERED} any longer, because its mesh was deleted or removed from the meshes of this Zone"
+    )]
+    MeshRemoved,
+}
+
+/// Returns whether a Dataplane has outlived its mesh in this zone. It would miss every later denial, so it is evicted.
+///
+/// A zone that is empty or has not synced yet stores no Dataplane, and so evicts nothing.
+pub(crate) fn is_mesh_removed(snapshot: &Snapshot, key: &Key) -> bool {
+    key.kind() == Kind::Dataplane
+        && snapshot.get(&Key::mesh_resource(key.mesh())).is_none()
+        && snapshot.get(key).is_some()
 }
 
 impl AuthnError {
@@ -57,7 +71,7 @@ impl AuthnError {
 
     /// Formats the error with instructions for the operator.
     pub(crate) fn with_hint(&self, key: &Key) -> String {
-        if matches!(self, Self::PodToken(_) | Self::OtherPod) {
+        if matches!(self, Self::PodToken(_) | Self::OtherPod | Self::MeshRemoved) {
             return self.to_string();
         }
         if key.kind().is_zone_proxy() {
@@ -198,12 +212,17 @@ impl Principal {
     /// Verifies the caller's credential for the proxy name `key`.
     ///
     /// # Errors
-    /// The zone requires authentication, and the credential is missing, invalid or for another name.
+    /// The zone requires authentication, and the credential is missing, invalid or for another name. Or the proxy's
+    /// [mesh is removed](is_mesh_removed).
     pub(crate) fn authenticate(
         zone: &Zone,
         auth: &RequestAuth,
         key: &Key,
     ) -> Result<Self, AuthnError> {
+        if is_mesh_removed(&zone.store.snapshot(), key) {
+            return Err(AuthnError::MeshRemoved);
+        }
+
         let grant = Grant::verify(zone, auth, key).or_else(|error| Grant::tolerate(zone, error))?;
         Ok(Self { key: key.clone(), grant, source: auth.source, clock: auth.clock })
     }
@@ -268,7 +287,10 @@ impl Principal {
     ) -> Result<(), ClaimMismatch> {
         self.cover(labels, dataplane)?;
         match &self.grant {
-            Grant::Dataplane(_, claims) => claims.check_labels(labels),
+            Grant::Dataplane(_, claims) => {
+                claims.check_namespace_tags(dataplane)?;
+                claims.check_labels(labels)
+            }
             _ => Ok(()),
         }
     }

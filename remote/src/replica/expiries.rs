@@ -69,6 +69,7 @@ impl Cause {
         }
         Some(match credential.problem(zone)? {
             TokenError::Revoked => Self::Revoked,
+            TokenError::UnknownKey(_) if credential.has_lost_mesh(zone) => Self::Revoked,
             TokenError::UnknownKey(_) => Self::KeyDeleted,
             _ => Self::Expired,
         })

@@ -28,7 +28,7 @@ use tonic::Status;
 
 use crate::progress::skipped::{self, SkipList};
 use crate::replica::agents::Agent;
-use crate::replica::authn::{AuthnError, DataplaneAuth, Principal, RequestAuth};
+use crate::replica::authn::{AuthnError, DataplaneAuth, Principal, RequestAuth, is_mesh_removed};
 use crate::replica::connected::{ConnectedProxy, ConnectionGuard, RegisterError};
 use crate::replica::credential::Credential;
 use crate::replica::fanout::{Interest, Mailbox, Work, interest};
@@ -308,6 +308,9 @@ impl ProxyStream {
     /// Checks that the credential is still valid and still covers the stored Dataplane. An error closes the stream.
     fn reauthenticate(&mut self) -> Result<(), Status> {
         let (principal, snapshot) = (self.verified.principal(), self.zone.store.snapshot());
+        if is_mesh_removed(&snapshot, &self.proxy.key) {
+            return Err(Status::unauthenticated(AuthnError::MeshRemoved.to_string()));
+        }
         if !principal.covers_stored(&snapshot) {
             return Err(register_status(RegisterError::NotCovered(self.proxy.key.clone())));
         }
@@ -598,7 +601,7 @@ fn is_authorized(zone: &Zone, principal: &Principal) -> bool {
     let required = principal.credential().filter(|_| zone.auth == DataplaneAuth::Required);
     let is_valid =
         required.is_none_or(|credential| credential.check(zone.trust(&snapshot), now()).is_ok());
-    is_valid && principal.covers_stored(&snapshot)
+    is_valid && principal.covers_stored(&snapshot) && !is_mesh_removed(&snapshot, principal.key())
 }
 
 /// Returns whether a proxy's earlier stream, at any replica, closed before its Envoy was listening.

@@ -209,7 +209,8 @@ async fn tags_and_labels_cannot_impersonate_another_proxy() {
 async fn only_credential_assigns_namespace() {
     const NAMESPACE: &str = "k8s.kuma.io/namespace";
     let zone = zone().await;
-    let unbound = Client::new(&zone, "web-1", "web", 18001).await.with_tag(NAMESPACE, "bank");
+    let unbound = Client::new(&zone, "web-1", "web", 18001).await;
+    unbound.with_tag(NAMESPACE, "bank").assert_rejected(&zone, "not for namespace").await;
     let _unbound = unbound.connect(&zone).await.unwrap();
     let mut bound = Client::new(&zone, "pay-1", "pay", 18002).await.with_tag(NAMESPACE, "shop");
     bound.token = zone.token(&json!({"mesh": "default", "tags": {NAMESPACE: ["shop"]}})).await;

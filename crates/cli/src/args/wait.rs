@@ -38,15 +38,19 @@ pub(crate) struct WaitFlags {
 Examples:
   higuma wait   # wait for all changes so far
   higuma wait --version 120 --for zones
-  higuma wait --version 120 --timeout 5m -o json
+  higuma wait --version 120 --mesh shop --timeout 5m -o json
 
 Any global node can report on all zones. On timeout, the command lists the pending proxies and
 zones. The exit code is 5 if a connected one is lagging, or 6 if only unresponsive ones remain.
+It is also 5 while a zone skips a resource that was written at this control plane.
 Disabled zones, and zones and Dataplanes that never connected, are ignored.")]
 pub(crate) struct WaitArgs {
     /// Version to wait for [default: latest]
     #[arg(long, value_name = "V")]
     pub(crate) version: Option<u64>,
+    /// Meshes to wait for, separated by commas [default: all]
+    #[arg(short, long, value_name = "MESH", value_delimiter = ',')]
+    pub(crate) mesh: Vec<String>,
     /// Components to wait for
     #[arg(long = "for", value_enum, default_value = "proxies")]
     pub(crate) target: WaitTarget,

@@ -48,6 +48,7 @@ pub(crate) async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     if owned.is_some() {
         request = request.query("cascade", "true");
     }
+    let wait = args.waiting.before_write(&session).await;
     match session.client.send(&request.idempotent()?).await {
         Ok(response) => {
             let dependents = match key.kind() {
@@ -59,7 +60,7 @@ pub(crate) async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
                 describe_key(&key),
                 at_version(response.version)
             ))?;
-            args.waiting.until_propagated(&session, response.version, &[key]).await
+            wait.until_propagated(response.version, &[key]).await
         }
         Err(error) => Err(failure(&key, error)),
     }
@@ -86,11 +87,12 @@ async fn delete_manifests(session: &Session, args: &DeleteArgs) -> Result<(), Fa
     if !args.yes && (documents.iter().any(|it| cascades(it.key.kind())) || stdin().is_terminal()) {
         confirm_deletion(&summary)?;
     }
+    let wait = args.waiting.before_write(session).await;
     let response = send(request.reason(args.audit.reason.clone()).idempotent()?).await?;
     print(transaction::lines(&response.body, None))?;
 
     let deleted = Vec::from_iter(documents.into_iter().map(|document| document.key));
-    args.waiting.until_propagated(session, response.body["version"].as_u64(), &deleted).await
+    wait.until_propagated(response.body["version"].as_u64(), &deleted).await
 }
 
 /// Returns the operation of a transaction that deletes `key`.

@@ -47,6 +47,7 @@ pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
     }
     plan.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
     let count = plan.entries().filter(|entry| entry.is_sent()).count();
+    let wait = args.waiting.before_write(&session).await;
     let mut version = None;
     if !args.dry_run && count > 0 {
         if !args.yes && stdin().is_terminal() {
@@ -72,7 +73,7 @@ pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
     let printed = show(&plan, args);
     let written = plan.entries().filter(|entry| entry.is_written());
     let changed: Vec<_> = written.filter_map(|entry| super::key_of(&entry.body)).collect();
-    let propagated = args.waiting.until_propagated(&session, version, &changed).await;
+    let propagated = wait.until_propagated(version, &changed).await;
     match (plan.check_complete(), propagated) {
         (Err(incomplete), Err(wait_error)) => {
             Err(Failure::error(format!("{incomplete}\n{wait_error}")))

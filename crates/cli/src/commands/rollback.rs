@@ -66,6 +66,7 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
         let request = if disable_mtls { request.query("disable-mtls", "true") } else { request };
         request.reason(Some(reason.clone())).idempotent()
     };
+    let wait = args.waiting.before_write(&session).await;
     let version = match &edits[..] {
         [edit] => session.client.send(&prepare(single_request(edit))?).await?.version,
         _ => write(&session, &batches, prepare).await?,
@@ -73,7 +74,7 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
     result["version"] = json!(version);
     report(&result, format!("rolled back {target} to version {to}{}", at_version(version)))?;
     let changed: Vec<_> = edits.iter().filter_map(super::key_of).collect();
-    args.waiting.until_propagated(&session, version, &changed).await
+    wait.until_propagated(version, &changed).await
 }
 
 /// Removes the edits to synced copies from a diff, and returns the rest.

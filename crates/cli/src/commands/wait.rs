@@ -8,8 +8,9 @@ use std::time::Duration;
 use higuma_api::progress::SkippedResource;
 use higuma_model::{Key, Kind, printable_lines};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use reqwest::Method;
 use serde_json::{Map, Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::Session;
 use super::migrate::warn_about_mirrors;
@@ -21,6 +22,9 @@ use status::{Progress, Scope, State, Tracker, ZoneStatus};
 
 /// Interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a write waits for the report of what the zones skipped before it.
+const BASELINE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of zone progress bars shown at a time.
 const MAX_BARS: usize = 10;
@@ -36,13 +40,24 @@ pub(crate) async fn wait(args: &WaitArgs) -> Result<(), Failure> {
         let text = format!("version {version} does not exist yet; the latest is {latest}");
         return Err(Failure::error(text));
     }
-    let result =
-        poll_until_settled(&client, Receivers::all(args.target), version, args.timeout).await?;
-    match args.output {
-        Format::Table => {}
-        format => print(output::value(&result.to_json(), format)?)?,
+
+    let meshes = Vec::from_iter(args.mesh.iter().map(|mesh| Key::mesh_resource(mesh)));
+    let receivers = Receivers { scope: Scope::of(&meshes), ..Receivers::all(args.target) };
+    let result = poll_until_settled(&client, receivers, version, args.timeout).await?;
+
+    // Any earlier write may be the one that the user waits for.
+    let in_effect = result.check_in_effect(&result.skipped_keys());
+    if args.output != Format::Table {
+        let mut report = result.to_json();
+        if in_effect.is_err() && result.state() == State::Confirmed {
+            report["arrived"] = false.into();
+            report["state"] = "skipped".into();
+        }
+        print(output::value(&report, args.output)?)?;
     }
+
     let summary = result.summary()?;
+    in_effect?;
     if args.output == Format::Table { print(summary) } else { Ok(()) }
 }
 
@@ -101,15 +116,39 @@ impl WaitFlags {
         Ok(())
     }
 
-    /// With `--wait`, waits for the change at `version`, and fails if a zone skips one of the `changed`
-    /// resources.
+    /// Prepares to wait for a change that is about to be written.
+    pub(super) async fn before_write<'a>(&'a self, session: &'a Session) -> PendingWait<'a> {
+        let mut before = Progress::default();
+        if self.wait == Some(WaitTarget::Proxies)
+            && let Ok(Ok(progress)) =
+                timeout(BASELINE_TIMEOUT, fetch_progress(&session.client)).await
+        {
+            before = progress;
+        }
+        PendingWait { flags: self, session, before }
+    }
+}
+
+/// The wait for a change that is not written yet.
+pub(super) struct PendingWait<'a> {
+    flags: &'a WaitFlags,
+    session: &'a Session,
+    /// What the zones had and skipped before the change. Empty if that is unknown.
+    before: Progress,
+}
+
+impl PendingWait<'_> {
+    /// With `--wait`, waits for the change at `version`. Fails if a zone skips one of the `changed` resources, or
+    /// another one because of them.
     pub(super) async fn until_propagated(
         &self,
-        session: &Session,
         version: Option<u64>,
         changed: &[Key],
     ) -> Result<(), Failure> {
-        let (Some(target), Some(version)) = (self.wait, version) else { return Ok(()) };
+        let Self { flags, session, .. } = self;
+        let Some(target) = flags.wait else { return Ok(()) };
+        let Some(version) = version else { return Ok(()) };
+
         // Writing a Zone also stores revocation lists, at later versions.
         let version = if changed.iter().any(|key| key.kind() == Kind::Zone) {
             version_to_confirm(&session.client).await?
@@ -118,12 +157,12 @@ impl WaitFlags {
         };
 
         let client = &session.client;
-        let deadline = Instant::now() + self.timeout;
+        let deadline = Instant::now() + flags.timeout;
         let receivers = || Receivers { scope: Scope::of(changed), ..Receivers::all(target) };
-        let mut result = poll_until_settled(client, receivers(), version, self.timeout).await?;
+        let mut result = poll_until_settled(client, receivers(), version, flags.timeout).await?;
 
         // The global sends the Secrets of an external service at later versions.
-        let mut services = changed.to_vec();
+        let mut services = self.affected_keys(&result, changed).await;
         services
             .retain(|key| matches!(key.kind(), Kind::ExternalService | Kind::MeshExternalService));
         if result.check_in_effect(&services).is_err()
@@ -136,10 +175,34 @@ impl WaitFlags {
         }
 
         let summary = result.summary()?;
-        result.check_in_effect(changed)?;
+        result.check_in_effect(&self.affected_keys(&result, changed).await)?;
         note(summary);
         warn_about_mirrors(&session.client, NOT_IN_KUMA).await;
         Ok(())
+    }
+
+    /// Returns the `changed` resources, and those that were in effect before and are skipped now.
+    async fn affected_keys(&self, result: &WaitResult, changed: &[Key]) -> Vec<Key> {
+        let mut affected = changed.to_vec();
+        for status in &result.statuses {
+            for key in status.skipped_keys(&result.scope) {
+                if !affected.contains(&key) && self.was_in_effect(&status.zone, &key).await {
+                    affected.push(key);
+                }
+            }
+        }
+        affected
+    }
+
+    async fn was_in_effect(&self, zone: &str, key: &Key) -> bool {
+        let Some(confirmed) = self.before.version_without_skip(zone, key) else { return false };
+
+        // An earlier write of the resource may still have been on its way.
+        match self.session.client.send(&Request::resource(Method::GET, key)).await {
+            Ok(stored) => stored.modified_at.is_none_or(|written| written <= confirmed),
+            // A role may be unable to read what its change has broken.
+            Err(_) => true,
+        }
     }
 }
 
@@ -164,6 +227,7 @@ pub(super) async fn until_other_zones_apply(
 /// The propagation status of a change when the wait ended.
 struct WaitResult {
     target: WaitTarget,
+    scope: Scope,
     version: u64,
     statuses: Vec<ZoneStatus>,
     elapsed: Duration,
@@ -209,7 +273,7 @@ async fn poll_until_settled(
     let started = Instant::now();
     let (mut bars, mut last_seen) = (ProgressBars::new(), None);
     let mut last_error = "the control plane did not respond in time".to_owned();
-    let mut tracker = Tracker::new(scope);
+    let mut tracker = Tracker::new(scope.clone());
     while started.elapsed() < timeout {
         match tokio::time::timeout_at(started + timeout, fetch_progress(client)).await {
             Ok(Ok(progress)) if !progress.is_complete() => {
@@ -241,7 +305,7 @@ async fn poll_until_settled(
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let statuses = last_seen.ok_or_else(|| unconfirmed(version, &last_error))?;
-    Ok(WaitResult { target, version, statuses, elapsed: started.elapsed() })
+    Ok(WaitResult { target, scope, version, statuses, elapsed: started.elapsed() })
 }
 
 /// Returns the failure for a committed change whose propagation status is unavailable.
@@ -273,8 +337,7 @@ impl WaitResult {
             if pending.len() > MAX_LISTED {
                 lines.push(format!("  and {} more zones", pending.len() - MAX_LISTED));
             }
-            let flag = if self.target == WaitTarget::Zones { " --for zones" } else { "" };
-            lines.push(format!("Run `higuma wait --version {version}{flag}` to keep waiting."));
+            lines.push(format!("Run `{}` to keep waiting.", self.command()));
             let exit = if self.state() == State::Late { Exit::Lagging } else { Exit::Unconfirmed };
             return Err(Failure::new(exit, lines.join("\n")));
         }
@@ -294,6 +357,24 @@ impl WaitResult {
         let skipped = self.describe_skipped(|_, _| true);
         let warnings: String = skipped.iter().map(|line| format!("\nwarning: {line}")).collect();
         Ok(format!("{message} ({elapsed}){}{warnings}", self.caveats()))
+    }
+
+    /// Returns the command that continues this wait.
+    fn command(&self) -> String {
+        let mut command = format!("higuma wait --version {}", self.version);
+        if let Scope::Meshes(meshes) = &self.scope {
+            command += " --mesh ";
+            command += &Vec::from_iter(meshes.iter().map(String::as_str)).join(",");
+        }
+        if self.target == WaitTarget::Zones {
+            command += " --for zones";
+        }
+        command
+    }
+
+    /// Returns the resources in scope that were written at the server, and that any zone skips.
+    fn skipped_keys(&self) -> Vec<Key> {
+        self.statuses.iter().flat_map(|status| status.skipped_keys(&self.scope)).collect()
     }
 
     /// Fails with [`Exit::Lagging`] if a zone skips one of the `changed` resources.

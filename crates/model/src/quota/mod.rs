@@ -202,7 +202,8 @@ const fn default_limit(scope: QuotaScope, metric: Metric, total: u64) -> Option<
         (QuotaScope::Namespace, Metric::Services | Metric::MeshServices) => 100,
         (QuotaScope::Namespace | QuotaScope::Service, Metric::Configuration) => 64 * MIB,
         (QuotaScope::Namespace | QuotaScope::Service, Metric::Subsets) => 4_000,
-        (QuotaScope::Namespace, Metric::ProxyMemory) => 8 * MIB,
+        // With the services, a full namespace then takes just under 25 MB in a client (`make bench-isolation`).
+        (QuotaScope::Namespace, Metric::ProxyMemory) => 4 * MIB,
         (QuotaScope::Namespace, Metric::OmittedHosts) => 16,
 
         // Each is a cluster in the ingresses, which all meshes share.

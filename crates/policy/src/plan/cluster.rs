@@ -182,9 +182,11 @@ pub enum HealthProbe {
 }
 
 impl HealthProbe {
+    /// The size of a request that adds one to its [`weight`](Self::weight).
+    pub const BYTES_PER_CHECK: usize = 8 << 10;
+
     /// Returns how many ordinary checks one of these counts as: one more for each 8 KiB that its request can have.
     pub fn weight(&self) -> u64 {
-        const BYTES_PER_CHECK: usize = 8 << 10;
         /// How much a time format can grow.
         const OPERATOR_EXPANSION: usize = 32;
 
@@ -199,7 +201,7 @@ impl HealthProbe {
             Self::Tcp { send, receive } => send.len() + receive.iter().map(Vec::len).sum::<usize>(),
             Self::Grpc { service, authority } => service.len() + authority.len(),
         };
-        1 + (bytes / BYTES_PER_CHECK) as u64
+        1 + (bytes / Self::BYTES_PER_CHECK) as u64
     }
 }
 

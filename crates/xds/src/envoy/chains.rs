@@ -247,6 +247,7 @@ pub(crate) enum CloseReason {
     AccessRevoked,
     ExternalServerRemoved,
     EgressPermissionsChanged,
+    PassthroughChanged,
     MtlsToggled,
     ListenerReplaced,
 }

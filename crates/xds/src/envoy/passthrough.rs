@@ -43,6 +43,7 @@ pub(super) fn listener(
     unmatched: &Unmatched,
 ) -> pb::Listener {
     let mut chains = vec![tcp_chain(&unmatched.others)];
+    let mut chain_names = BTreeSet::from([chains[0].name.clone()]);
     let mut matchers = Vec::new();
     let mut add = |mut conditions: Vec<Predicate>, chain: pb::FilterChain| {
         let predicate = match conditions.len() {
@@ -52,9 +53,9 @@ pub(super) fn listener(
             }),
         };
         matchers.push(FieldMatcher { predicate, on_match: Some(select(chain.name.clone())) });
-        chains.extend(
-            Some(chain).filter(|chain| chains.iter().all(|known| known.name != chain.name)),
-        );
+        if chain_names.insert(chain.name.clone()) {
+            chains.push(chain);
+        }
     };
     let is_ipv4 = plan.address.0.is_ipv4();
     let vips = (plan.direction == Direction::Outbound && is_ipv4)
@@ -71,7 +72,7 @@ pub(super) fn listener(
     for (entry, cluster) in allowed {
         let chain = match &entry.host {
             Host::Name(_) if entry.protocol.is_http() => http_chain(entry.port, &unmatched.allowed),
-            _ => tcp_chain(&Ok(cluster.clone())),
+            _ => pb::FilterChain { name: chain_name(entry), ..tcp_chain(&Ok(cluster.clone())) },
         };
         add(conditions(entry), chain);
     }
@@ -82,6 +83,16 @@ pub(super) fn listener(
     listener.use_original_dst = boolean(true);
     add_inspectors(&mut listener, &unmatched.allowed);
     listener
+}
+
+/// Each match has its own chain, even if it shares a cluster, so that removing it closes its connections.
+fn chain_name(PassthroughMatch { host, port, protocol }: &PassthroughMatch) -> String {
+    let protocol = format!("{protocol:?}").to_lowercase();
+    let port = port.unwrap_or_default();
+    match host {
+        Host::Network(network) => format!("meshpassthrough:{protocol}:{network}:{port}"),
+        Host::Name(name) => format!("meshpassthrough:{protocol}:{name}:{port}"),
+    }
 }
 
 fn is_within(cidr_ranges: Vec<CidrRange>) -> Predicate {

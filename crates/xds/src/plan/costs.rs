@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use higuma_model::{Account, Metric, Owner, QuotaScope, Quotas, quota_remedy};
 use higuma_policy::kinds::{MESH_LOAD_BALANCING_STRATEGY, MESH_TIMEOUT};
-use higuma_policy::plan::{ClusterSettings, RoutePlan};
+use higuma_policy::plan::{ClusterSettings, HealthCheck, HealthProbe, RoutePlan};
 use higuma_policy::{ChargedItems, Destination, Policy, PolicyRole, Selection};
 
 use super::{Address, ClusterPlan};
@@ -21,8 +21,10 @@ const EXPANSION: u64 = 32;
 const COPY_EXPANSION: u64 = 2;
 const ROUTE_BYTES: u64 = 4 << 10;
 pub(super) const ENDPOINT_BYTES: u64 = 2 << 10;
-/// Lets a namespace have 1,024. One with an open mTLS connection takes five times as much.
-const CHECKED_ENDPOINT_BYTES: u64 = 8 << 10;
+/// The idle mTLS connection that the checks of an endpoint share.
+const REUSED_CHECK_BYTES: u64 = 32 << 10;
+/// A check with its own connection. A slow server makes the handshakes of all its endpoints overlap.
+const SEPARATE_CHECK_BYTES: u64 = 128 << 10;
 /// A header that a route sets or removes, a backend or a mirror. Each match of a rule repeats them.
 const ROUTE_PART_BYTES: u64 = 512;
 /// The requests that a mirror's server can keep open.
@@ -36,7 +38,7 @@ pub(super) const CLUSTER_BYTES: u64 = 64 << 10;
 const MAX_FAILURES: usize = 4;
 
 /// Evaluating a destination compares its producer policies with each other. The nth of an account counts as n
-/// times this, so about 300 fit for one destination.
+/// times this, so about 200 fit for one destination.
 const PRODUCER_BYTES: u64 = 128;
 
 /// How often the skipped producer policies of a namespace are reported by one plan. A zone has four times as many.
@@ -190,10 +192,13 @@ fn endpoints_by_account(site: Site<'_>, service: &Service) -> BTreeMap<Account, 
 
 /// Returns what each endpoint of a cluster costs.
 pub(super) fn endpoint_bytes(settings: &ClusterSettings) -> u64 {
-    match &settings.health_check {
-        Some(check) => CHECKED_ENDPOINT_BYTES * check.probe.weight(),
-        None => ENDPOINT_BYTES,
-    }
+    settings.health_check.as_deref().map_or(ENDPOINT_BYTES, checked_endpoint_bytes)
+}
+
+fn checked_endpoint_bytes(check: &HealthCheck) -> u64 {
+    let connection_bytes =
+        if check.reuses_connection { REUSED_CHECK_BYTES } else { SEPARATE_CHECK_BYTES };
+    connection_bytes + (check.probe.weight() - 1) * HealthProbe::BYTES_PER_CHECK as u64
 }
 
 /// Returns the accounts of the charged policies of one kind.
@@ -259,7 +264,7 @@ pub(super) fn accounts(policy: &Policy, site: Site<'_>) -> Vec<Account> {
 /// The reason that a proxy does not check the health of a service.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "one proxy checks at most {limit} endpoints of {account} with a request of this size; {}",
+    "one proxy checks at most {limit} endpoints of {account} with a check like this one; {}",
     quota_remedy(account.scope, &account.name, Metric::ProxyMemory)
 )]
 pub(super) struct TooManyChecks {
@@ -279,9 +284,9 @@ pub(super) struct MemoryUsage<'a> {
     mirrors: BTreeMap<Destination, BTreeSet<Account>>,
     /// The addresses of the pods whose listeners are included.
     listeners: BTreeSet<Address>,
-    /// The services whose health the proxy checks, and how many of their endpoints each account provides.
+    /// The services whose health the proxy checks, and what their endpoints cost each account.
     checked_services: BTreeSet<Arc<str>>,
-    checked_endpoints: BTreeMap<Account, u64>,
+    check_bytes: BTreeMap<Account, u64>,
     /// The outbounds that did not fit.
     failures: BTreeMap<Account, Vec<Destination>>,
     /// The number of times that a skipped policy was reported.
@@ -298,7 +303,7 @@ impl<'a> MemoryUsage<'a> {
             mirrors: BTreeMap::new(),
             listeners: BTreeSet::new(),
             checked_services: BTreeSet::new(),
-            checked_endpoints: BTreeMap::new(),
+            check_bytes: BTreeMap::new(),
             failures: BTreeMap::new(),
             reports: BTreeMap::new(),
         }
@@ -382,22 +387,23 @@ impl<'a> MemoryUsage<'a> {
         &mut self,
         site: Site<'_>,
         service: &Service,
-        weight: u64,
+        check: &HealthCheck,
     ) -> Result<(), TooManyChecks> {
         if self.checked_services.contains(&service.name) {
             return Ok(());
         }
 
         let counts = endpoints_by_account(site, service);
+        let bytes = checked_endpoint_bytes(check);
         for (account, count) in &counts {
-            let limit = self.quota(account) / CHECKED_ENDPOINT_BYTES;
-            if self.checked_endpoints.get(account).unwrap_or(&0) + count * weight > limit {
-                return Err(TooManyChecks { account: account.clone(), limit: limit / weight });
+            let quota = self.quota(account);
+            if self.check_bytes.get(account).unwrap_or(&0) + count * bytes > quota {
+                return Err(TooManyChecks { account: account.clone(), limit: quota / bytes });
             }
         }
 
         for (account, count) in counts {
-            add(&mut self.checked_endpoints, [account], count * weight);
+            add(&mut self.check_bytes, [account], count * bytes);
         }
         self.checked_services.insert(service.name.clone());
         Ok(())

@@ -3,7 +3,7 @@
 use std::hash::{Hash as _, Hasher};
 use std::sync::Arc;
 
-use higuma_model::Kind;
+use higuma_model::{Key, Kind};
 use higuma_policy::capability::is_host_file;
 use higuma_policy::plan::{AccessLog, HealthCheck, LogSink, LogSource};
 use higuma_policy::{Capability, Selection};
@@ -89,7 +89,7 @@ impl Sidecar<'_> {
         }
     }
 
-    /// Reports the TrafficLog of an outbound if the proxy cannot use its backend, which is a part of the Mesh.
+    /// Reports the TrafficLog of an outbound and the Mesh, which defines its backend, if the proxy cannot use that.
     pub(super) fn report_skipped_traffic_log(&mut self, logs: &[AccessLog], selection: &Selection) {
         let obstacle = |log: &AccessLog| match &log.sink {
             sink if !self.proxy.host.allows(Capability::Files) && sink.accesses_host() => {
@@ -109,6 +109,9 @@ impl Sidecar<'_> {
         {
             self.plan
                 .report(Problem::skipped(&policy_key(&self.mesh_name, policy.name()), message));
+
+            let message = format!("a TrafficLog is skipped: {message}");
+            self.plan.report(Problem::skipped(&Key::mesh_resource(&self.mesh_name), message));
         }
     }
 

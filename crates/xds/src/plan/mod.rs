@@ -175,7 +175,8 @@ pub(crate) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
 /// knows whether it does, and at which addresses, so these outbounds get placeholder addresses.
 pub(crate) fn plan_all_services(world: &World, proxy: &Proxy) -> ProxyPlan {
     sidecar(world, proxy, |sidecar| {
-        sidecar.add_assumed_outbounds(sidecar.mesh.services().map(|it| &it.name))
+        sidecar.add_redirect_listeners();
+        sidecar.add_assumed_outbounds(sidecar.mesh.services().map(|it| &it.name));
     })
 }
 

@@ -297,9 +297,7 @@ impl Sidecar<'_> {
         let Some(check) = &cluster.health_check else { return cluster.clone() };
         let Some(checked) = self.mesh.service(service) else { return cluster.clone() };
         let site = Site { zone: self.world.zone(), mesh: &self.mesh_name };
-        let Err(error) =
-            self.memory_usage.charge_health_checks(site, checked, check.probe.weight())
-        else {
+        let Err(error) = self.memory_usage.charge_health_checks(site, checked, check) else {
             return cluster.clone();
         };
 

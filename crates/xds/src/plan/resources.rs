@@ -48,6 +48,14 @@ pub(crate) struct ListenerPlan {
 }
 
 impl ListenerPlan {
+    /// Returns whether it passes an application's connections through to destinations outside the mesh.
+    pub(crate) fn passes_traffic_out(&self) -> bool {
+        let Handler::Redirected(Unmatched { allowed, others, .. }) = &self.handler else {
+            return false;
+        };
+        self.direction == Direction::Outbound && (others.is_ok() || !allowed.is_empty())
+    }
+
     /// Returns a plaintext listener.
     pub(super) fn new(direction: Direction, address: Address, handler: Handler) -> Self {
         let (service, mtls) = (None, None);

@@ -38,7 +38,8 @@ impl<'a> Sidecar<'a> {
         self.dataplane.networking.transparent().is_some() && !ip.is_loopback()
     }
 
-    pub(super) fn add_transparent(&mut self) {
+    /// Adds the listeners to which the host of a transparent proxy redirects connections.
+    pub(super) fn add_redirect_listeners(&mut self) {
         let Some(settings) = self.dataplane.networking.transparent() else { return };
         for (redirect, ip, port) in settings.listeners() {
             match self.bind((ip, port)) {
@@ -46,6 +47,11 @@ impl<'a> Sidecar<'a> {
                 Err(reason) => self.report(format!("redirect port {port}: {reason}")),
             }
         }
+    }
+
+    pub(super) fn add_transparent(&mut self) {
+        let Some(settings) = self.dataplane.networking.transparent() else { return };
+        self.add_redirect_listeners();
 
         let mut direct_services = DirectServices::new();
         for service in self.mesh.reachable(&self.proxy.key) {

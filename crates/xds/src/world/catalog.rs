@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use higuma_model::spec::{SERVICE_TAG, Tags};
 use higuma_model::{Backing, Key, Kind, Resource, ServiceResource, labels};
-use higuma_policy::services::{ServiceKind, ServiceMeta, ServicePort, ServiceRef};
+use higuma_policy::services::{
+    DataplaneSelector, ServiceKind, ServiceMeta, ServicePort, ServiceRef,
+};
 use higuma_policy::{Inbound, Proxy};
 use imbl::{OrdMap, OrdSet};
 
@@ -356,20 +358,35 @@ impl MeshWorld {
         resource: &ServiceResource,
     ) -> Result<(), TooManyPorts> {
         let Backing::Local(selector) = &resource.backing else { return Ok(()) };
-        let service = selector.dataplane_tags.as_ref().and_then(|tags| tags.get(SERVICE_TAG));
-        let candidates: Vec<Key> = match service {
-            Some(service) => self.dataplanes_for(service).cloned().collect(),
-            None => self.dataplanes.keys().cloned().collect(),
-        };
 
         let mut result = Ok(());
-        for key in &candidates {
+        for key in &self.candidates(selector) {
             for Selected { id, instance, ports } in self.selected_instances(resource, key) {
                 let joined = ports.iter().try_for_each(|port| self.join_port(port, &id, &instance));
                 result = result.and(joined);
             }
         }
         result
+    }
+
+    /// Returns the Dataplanes that a selector may match. A namespace can select only its own, so the cost of its
+    /// MeshServices does not grow with the rest of the mesh.
+    fn candidates(&self, selector: &DataplaneSelector) -> Vec<Key> {
+        let tags = selector.dataplane_tags.as_ref();
+        let match_labels = selector.dataplane_labels.as_ref().map(|labels| &labels.match_labels);
+        let Some(required) = tags.or(match_labels) else {
+            let name = selector.dataplane_ref.as_ref().map(|dataplane| dataplane.name.as_str());
+            let named = self.labels.values().filter(|stored| Some(stored.name_at_owner()) == name);
+            return named.map(|stored| stored.key.clone()).collect();
+        };
+
+        if let Some(namespace) = required.get(labels::NAMESPACE) {
+            return self.dataplanes_in(namespace).cloned().collect();
+        }
+        match tags.and_then(|tags| tags.get(SERVICE_TAG)) {
+            Some(service) => self.dataplanes_for(service).cloned().collect(),
+            None => self.dataplanes.keys().cloned().collect(),
+        }
     }
 
     /// Returns the instances of one Dataplane that the ports of a MeshService lead to.

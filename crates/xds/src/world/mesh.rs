@@ -49,6 +49,8 @@ pub(crate) struct MeshWorld {
     pub(super) labels: OrdMap<Key, Arc<Resource>>,
     /// Index of Dataplanes by service.
     pub(super) by_service: OrdSet<(Arc<str>, Key)>,
+    /// Index of Dataplanes by namespace.
+    pub(super) by_namespace: OrdSet<(Arc<str>, Key)>,
     pub(crate) context: Arc<MeshContext>,
     /// The MeshOpenTelemetryBackends, with their creation times.
     pub(super) collectors: OrdMap<Key, (i64, (Labels, Collector))>,
@@ -243,10 +245,22 @@ impl MeshWorld {
 
     /// Returns the Dataplanes of a service.
     pub(super) fn dataplanes_for<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Key> {
-        let from = (Arc::<str>::from(service), Key::new(Kind::ALL[0], "", ""));
-        let range = self.by_service.range((Bound::Included(from), Bound::Unbounded));
-        range.take_while(move |(name, _)| **name == *service).map(|(_, key)| key)
+        keys_under(&self.by_service, service)
     }
+
+    /// Returns the Dataplanes of a namespace.
+    pub(super) fn dataplanes_in<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Key> {
+        keys_under(&self.by_namespace, namespace)
+    }
+}
+
+fn keys_under<'a>(
+    index: &'a OrdSet<(Arc<str>, Key)>,
+    name: &'a str,
+) -> impl Iterator<Item = &'a Key> {
+    let from = (Arc::<str>::from(name), Key::new(Kind::ALL[0], "", ""));
+    let range = index.range((Bound::Included(from), Bound::Unbounded));
+    range.take_while(move |(found, _)| **found == *name).map(|(_, key)| key)
 }
 
 impl Services for MeshWorld {

@@ -283,6 +283,9 @@ impl World {
         for service in dataplane.services() {
             world.by_service.insert((service.into(), key.clone()));
         }
+        if let Some(namespace) = resource.labels.get(NAMESPACE_LABEL) {
+            world.by_namespace.insert((namespace.as_str().into(), key.clone()));
+        }
         world.labels.insert(key.clone(), resource.clone());
         world.dataplanes.insert(key.clone(), dataplane.clone());
         world.update_scope(&self.zone, &key);
@@ -324,7 +327,11 @@ impl World {
                         stale.services.insert(service);
                     }
                 }
-                world.labels.remove(key);
+                if let Some(stored) = world.labels.remove(key)
+                    && let Some(namespace) = stored.labels.get(NAMESPACE_LABEL)
+                {
+                    world.by_namespace.remove(&(namespace.as_str().into(), key.clone()));
+                }
                 world.scopes.remove(key);
                 world.dataplanes.remove(key);
             }

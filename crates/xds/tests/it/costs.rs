@@ -193,9 +193,9 @@ fn namespace_pays_for_the_pods_of_its_headless_services() {
     };
     let listeners =
         |configured: &ProxyConfig| configured.config.resources(ResourceType::Listener).len();
-    assert!(listeners(&headless(500)) > 500);
+    assert!(listeners(&headless(400)) > 400);
 
-    let large = headless(1000);
+    let large = headless(500);
     assert!(listeners(&large) < 10);
     assert_eq!(skipped(&large), ["api-0"]);
 }
@@ -575,6 +575,45 @@ fn instances_cannot_be_multiplied_by_ports() {
     assert_eq!(world.problems().count(), 3);
 }
 
+/// Returns the steps that it takes to index a new MeshService of the namespace `evil`, which has one pod.
+fn steps_to_index_service(selector: &Value, other_pods: usize) -> u64 {
+    let own_pod = in_namespace("evil", pod(0));
+    let others = (1..=other_pods).map(|number| in_namespace("shop", pod(number)));
+
+    let mut resources = cases::resources(MESH);
+    for document in others.chain([own_pod]) {
+        resources.extend(cases::resources(&document.to_string()));
+    }
+    let before = cases::snapshot(&resources);
+    let mut world = World::new(cases::ZONE, Loopback::Denied, &before);
+
+    let spec = json!({"selector": selector, "ports": [{"port": 80}]});
+    let mut service = policy("MeshService", "own", spec);
+    service["labels"] = json!({"kuma.io/zone": cases::ZONE});
+    let mut after = before.clone();
+    after.put(cases::resources(&service.to_string()).remove(0).into());
+
+    let mut steps = Steps(u64::from(u32::MAX));
+    steps.run(|| world.update(&after, &after.since(&before))).unwrap();
+    u64::from(u32::MAX) - steps.0
+}
+
+#[test]
+fn services_of_a_namespace_do_not_search_the_pods_of_others() {
+    let selectors = [
+        json!({"dataplaneTags": {"k8s.kuma.io/namespace": "evil"}}),
+        json!({"dataplaneTags": {"k8s.kuma.io/namespace": "evil", "kuma.io/service": SERVICE}}),
+        json!({"dataplaneLabels": {"matchLabels": {"k8s.kuma.io/namespace": "evil"}}}),
+        json!({"dataplaneRef": {"name": "api-0"}}),
+    ];
+    for selector in selectors {
+        let in_small_mesh = steps_to_index_service(&selector, 1);
+        let in_large_mesh = steps_to_index_service(&selector, 200);
+        assert!(in_small_mesh > 0, "{selector}");
+        assert_eq!(in_large_mesh, in_small_mesh, "{selector}");
+    }
+}
+
 #[test]
 fn service_keeps_its_guaranteed_ports_while_another_has_all_further_ones() {
     let service = |name: &str, tag: &str, ports: u16| {
@@ -855,21 +894,22 @@ fn producer_policy(kind: &str, name: &str, conf: Value) -> Value {
 fn producer_pays_for_the_endpoints_that_its_clients_check() {
     let check = producer_policy("MeshHealthCheck", "check", json!({"http": {}}));
     let checked = |pods| (1..pods).map(pod).chain([check.clone()]);
-    assert_eq!(skipped(&configure(checked(1024))), [""; 0]);
+    assert_eq!(skipped(&configure(checked(32))), [""; 0]);
     assert_eq!(
-        skipped(&configure(checked(1025).chain([producer_route([rule("Exact", "/")])]))),
+        skipped(&configure(checked(33).chain([producer_route([rule("Exact", "/")])]))),
         ["check"]
     );
 
     let mut mesh_wide = check.clone();
     mesh_wide["labels"] = json!({});
-    assert_eq!(skipped(&configure((1..1025).map(pod).chain([mesh_wide]))), ["check"]);
+    assert_eq!(skipped(&configure((1..128).map(pod).chain([mesh_wide.clone()]))), [""; 0]);
+    assert_eq!(skipped(&configure((1..129).map(pod).chain([mesh_wide]))), ["check"]);
 
     let subset = |number| json!({"kind": "MeshServiceSubset", "name": SERVICE, "tags": {format!("t{number}"): "a"}});
     let mut rule = rule("PathPrefix", "/");
     rule["default"] = json!({"backendRefs": Value::from_iter((0..20).map(subset))});
     assert_eq!(
-        skipped(&configure(checked(100).chain([producer_route([rule])]))),
+        skipped(&configure(checked(30).chain([producer_route([rule])]))),
         ["check", "route"]
     );
 }
@@ -883,7 +923,7 @@ fn producer_pays_for_the_expanded_requests_of_its_checks() {
             "check",
             json!({"http": {"requestHeadersToAdd": headers}}),
         );
-        configure((1..100).map(pod).chain([check]))
+        configure((1..20).map(pod).chain([check]))
     };
     assert_eq!(skipped(&checked("cc".repeat(2000))), [""; 0]);
     assert_eq!(skipped(&checked(format!("%START_TIME({})%", "%c".repeat(2000)))), ["check"]);
@@ -1451,7 +1491,7 @@ fn producer_pays_for_the_headers_of_each_match() {
         {"type": "ResponseHeaderModifier", "responseHeaderModifier": {"set": headers}},
     ]);
     let route = |filters: Value| {
-        producer_route((0..8).map(|rule| {
+        producer_route((0..4).map(|rule| {
             let matches = (0..50).map(
                 |number| json!({"path": {"type": "Exact", "value": format!("/{rule}/{number}")}}),
             );

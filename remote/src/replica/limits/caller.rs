@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use higuma_model::spec::{Dataplane, SERVICE_TAG};
-use higuma_model::{Account, Document, Kind, Owner, QuotaScope};
+use higuma_model::{Account, Document, Key, Kind, Owner, QuotaScope};
 use higuma_rest::ApiError;
 use higuma_rest::expiry::{CredentialKind, Expiry};
 use higuma_serve::axum::http::StatusCode;
@@ -73,6 +73,12 @@ impl SignedCredential {
     /// Returns the reason the credential is currently invalid, if any.
     pub(crate) fn problem(&self, zone: &Zone) -> Option<TokenError> {
         self.verified.check(zone.trust(&zone.store.snapshot()), now()).err()
+    }
+
+    /// Returns whether the credential is for a mesh that the zone does not have.
+    pub(crate) fn has_lost_mesh(&self, zone: &Zone) -> bool {
+        let Some(claims) = &self.claims else { return false };
+        zone.store.snapshot().get(&Key::mesh_resource(&claims.mesh)).is_none()
     }
 
     /// Returns whether the credential covers `document` and any Dataplane stored under the same

@@ -1,5 +1,6 @@
 //! Keeps silent proxies whose token is revoked, or whose signing key is deleted, from being used as a last
-//! resort. Also removes those that left and disconnected between two plans. Only the replica that held the stream knows either.
+//! resort. Also removes those whose mesh is gone, and those that left and disconnected between two plans. Only the replica
+//! that held the stream knows these.
 //! Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +11,7 @@ use higuma_tokens::TokenError;
 
 use super::plan::{Plan, insight_key};
 use super::presence::format_stream_id;
+use crate::replica::authn::is_mesh_removed;
 use crate::replica::connected::{ConnectedProxy, ProxyTable};
 
 /// The registered proxies whose last stream ended at this replica.
@@ -50,7 +52,7 @@ impl DepartedProxies {
                 snapshot.get(key).filter(|stored| stored.is_silent() && !written.contains(key));
             let Some(stored) = stored else { continue };
 
-            if has_left(proxy) {
+            if has_left(proxy) || is_mesh_removed(snapshot, key) {
                 delete(stored, plan);
                 continue;
             }
@@ -76,10 +78,14 @@ fn delete(stored: &Resource, plan: &mut Plan) {
 #[cfg(test)]
 mod tests {
     use higuma_model::resource::labels;
-    use higuma_model::testing::{dataplane, snapshot};
+    use higuma_model::testing::{dataplane, mesh, snapshot};
     use higuma_model::{Owner, Timestamp};
 
     use super::*;
+
+    fn with_mesh(proxy: Resource) -> Snapshot {
+        snapshot([mesh("default").resource(Owner::Global, 1), proxy])
+    }
 
     #[test]
     fn removes_silent_proxy_whose_leave_no_plan_has_seen() {
@@ -88,7 +94,7 @@ mod tests {
         let key = document.key();
         let mut connected = ProxyTable::default();
         connected.insert(key.clone(), ConnectedProxy::new(1, "i", document, Timestamp(0)));
-        let state = snapshot([web.label(labels::SILENT, "true").resource(Owner::zone("east"), 1)]);
+        let state = with_mesh(web.label(labels::SILENT, "true").resource(Owner::zone("east"), 1));
 
         let mut departed = DepartedProxies::default();
         let mut plan = Plan::default();
@@ -101,7 +107,9 @@ mod tests {
     fn removes_revoked_proxy_once_silent() {
         let web = || dataplane("web-1").tag("kuma.io/service", "web").inbound(80);
         let [normal, silent] = [web(), web().label(labels::SILENT, "true")]
-            .map(|web| snapshot([web.resource(Owner::zone("east"), 1)]));
+            .map(|web| with_mesh(web.resource(Owner::zone("east"), 1)));
+        let without_mesh =
+            snapshot([web().label(labels::SILENT, "true").resource(Owner::zone("east"), 1)]);
         let (mut connected, empty) = (ProxyTable::default(), ProxyTable::default());
         let key = web().document().key();
         connected.insert(key.clone(), ConnectedProxy::new(1, "i", web().document(), Timestamp(0)));
@@ -111,6 +119,7 @@ mod tests {
             ("may return with a new token", &empty, &normal, true, false),
             ("only silent", &empty, &silent, false, false),
             ("silent and revoked", &empty, &silent, true, true),
+            ("silent and without a mesh", &empty, &without_mesh, false, true),
             ("reconnected", &connected, &silent, true, false),
         ] {
             let mut plan = Plan::default();

@@ -181,10 +181,11 @@ async fn host_refuses_files_code_and_names_of_local_addresses() -> Result<()> {
 
     let backends = json!([{"name": "file", "type": "file", "conf": {"path": log}}]);
     lab.cli("delete meshaccesslog calls --yes").ok().await?;
-    lab.apply(&format!("{MTLS_MESH}logging: {{defaultBackend: file, backends: {backends}}}"))
-        .await?;
+    let mesh = format!("{MTLS_MESH}logging: {{defaultBackend: file, backends: {backends}}}");
+    lab.apply(&mesh).await?;
     let traffic_log = ALLOW_ALL.replace("TrafficPermission", "TrafficLog");
     apply(&lab, &traffic_log, WAIT).fails(5, "skips TrafficLog allow-all").await?;
+    apply(&lab, &mesh, WAIT).fails(5, "skips Mesh default").await?;
 
     // Resolvers read this name as the address of the application, which is on loopback.
     let application = lab.local("api", port::APP)?.address;
@@ -369,6 +370,11 @@ async fn wait_fails_for_a_secret_that_the_egress_rejects() -> Result<()> {
 
     let unusable = secret(&key.serialize_pem().replace('\n', "\r"));
     apply(&lab, &unusable, WAIT).fails(5, "Secret client-key").await?;
+
+    lab.apply(&secret(&key.serialize_pem())).await?;
+    eventually("the service is in effect again", || lab.cli("wait").ok()).await?;
+    let delete = lab.cli("delete secret client-key --yes --wait --timeout 100s");
+    delete.fails(5, "skips MeshExternalService bank").await?;
     lab.finish()
 }
 
@@ -813,6 +819,50 @@ async fn wait_fails_for_policies_without_effect() -> Result<()> {
         "spec": {"targetRef": {"kind": "MeshService", "name": "partner"}, "from": [deny]},
     });
     apply(&lab, &permission.to_string(), WAIT).fails(5, "belongs to no namespace").await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn later_wait_fails_while_a_resource_of_its_meshes_is_skipped() -> Result<()> {
+    let lab = Lab::loopback(one_zone()).await?;
+    lab.apply(&manifest::open_mesh("other")).await?;
+
+    // Only the skipped resource's own write would fail, even if the zone has not reported it yet.
+    apply(&lab, &file_log("/absent/calls.log"), "--yes").ok().await?;
+    apply(&lab, DENY_ALL, WAIT).ok().await?;
+
+    lab.cli("wait --timeout 100s").fails(5, "skips MeshAccessLog calls").await?;
+    let report = lab.cli("wait --mesh default -o json").exits(5).await?;
+    assert_eq!(serde_json::from_str::<Value>(&report.stdout)?["state"], "skipped");
+    lab.cli("wait --mesh other").ok().await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn proxies_close_their_inbounds_when_their_zone_loses_their_mesh() -> Result<()> {
+    let lab = Lab::loopback(one_zone().globals(1)).await?;
+
+    // Unlike the lab's offline key, the mesh's signing key leaves the zone together with the mesh.
+    let generate = "generate dataplane-token --mesh default --valid-for 1h --name api";
+    let token = lab.cli(generate).ok().await?;
+    lab.write("proxies/api.token", token.stdout.trim())?;
+    lab.restart("api-dp").await?;
+    wait_status(&lab, "api", 200).await?;
+    let inbound = lab.endpoint("web", "api", port::INBOUND)?;
+
+    lab.apply(&manifest::open_mesh("other")).await?;
+    apply(&lab, "{type: Zone, name: east, meshes: [other]}", "--yes").ok().await?;
+    wait_eq("whether the inbound listens", false, async || Ok(inbound.connect().await.is_ok()))
+        .await?;
+    eventually("the global no longer lists the proxies", || async {
+        let output = lab.cli("get dataplanes -o name").ok().await?;
+        ensure!(output.stdout.is_empty(), "{output}");
+        Ok(())
+    })
+    .await?;
+
+    apply(&lab, "{type: Zone, name: east, meshes: [default, other]}", "--yes").ok().await?;
+    wait_status(&lab, "api", 200).await?;
     lab.finish()
 }
 

@@ -32,8 +32,9 @@ pub(crate) async fn edit(args: &EditArgs) -> Result<(), Failure> {
         note("edit cancelled; nothing was changed");
         return Ok(());
     }
+    let wait = args.waiting.before_write(&session).await;
     match write(&session, args, &file, (&key, current.modified_at)).await {
-        Ok(version) => args.waiting.until_propagated(&session, version, &[key]).await,
+        Ok(version) => wait.until_propagated(version, &[key]).await,
         Err(failure) => {
             let file = file.keep().context("failed to keep the edited file")?;
             let message = format!("{failure}\nYour version is in {}", file.display());

@@ -26,6 +26,7 @@ pub(crate) async fn apply(args: &ApplyArgs) -> Result<(), Failure> {
     let session = Session::open(&args.connection)?;
     let documents = session.load(&args.file, args.mesh.as_deref(), !args.lenient).await?;
     let batches = transaction::batches(&documents);
+    let wait = args.waiting.before_write(&session).await;
     let version = match &batches[..] {
         _ if args.each => each::apply(&session, args, &documents).await?,
         [batch] => apply_atomic(&session, args, batch).await?,
@@ -33,7 +34,7 @@ pub(crate) async fn apply(args: &ApplyArgs) -> Result<(), Failure> {
         _ => return Err(Failure::error(transaction::too_large(&documents))),
     };
     let changed: Vec<_> = documents.iter().map(|document| document.key.clone()).collect();
-    args.waiting.until_propagated(&session, version, &changed).await
+    wait.until_propagated(version, &changed).await
 }
 
 /// `higuma diff -f`: prints the changes that `apply` would make.

@@ -30,6 +30,18 @@ impl Progress {
     pub(super) fn is_complete(&self) -> bool {
         self.unreported.is_some()
     }
+
+    /// Returns the version that a zone has confirmed in the mesh of the server's resource `key`, unless the zone skips
+    /// that resource or has not reported.
+    pub(super) fn version_without_skip(&self, zone: &str, key: &Key) -> Option<u64> {
+        let report = self.zones.get(zone)?;
+        let status = report.status(zone, WaitTarget::Proxies, &Scope::AllMeshes, self.version);
+        let is_listed = status.skipped.iter().any(|resource| status.is_written_here(resource, key));
+        if is_listed || status.skips_unlisted(key) {
+            return None;
+        }
+        Some(report.mesh_versions.get(key.owning_mesh().unwrap_or(MeshVersions::ALL)))
+    }
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -107,7 +119,7 @@ pub(super) enum State {
 }
 
 /// The proxies that must confirm a change.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) enum Scope {
     #[default]
     AllMeshes,
@@ -130,6 +142,13 @@ impl Scope {
         match self {
             Self::AllMeshes => false,
             Self::Meshes(meshes) => meshes.iter().all(|mesh| versions.get(mesh) >= version),
+        }
+    }
+
+    fn includes(&self, key: &Key) -> bool {
+        match self {
+            Self::AllMeshes => true,
+            Self::Meshes(meshes) => key.owning_mesh().is_some_and(|mesh| meshes.contains(mesh)),
         }
     }
 
@@ -310,6 +329,23 @@ impl ZoneStatus {
             && resource.r#type == key.kind().name()
             && resource.mesh == key.mesh()
             && resource.name == key.name()
+    }
+
+    /// Returns the listed resources in `scope` that were written at the server. Those of Kubernetes namespaces are left
+    /// out, so that a tenant cannot fail the waits of others.
+    pub(super) fn skipped_keys(&self, scope: &Scope) -> Vec<Key> {
+        let mut keys = Vec::new();
+        for resource in &self.skipped {
+            let Ok(kind) = resource.r#type.parse() else { continue };
+            let key = Key::new(kind, &resource.mesh, &resource.name);
+            if resource.zone == self.server_zone()
+                && resource.namespace.is_empty()
+                && scope.includes(&key)
+            {
+                keys.push(key);
+            }
+        }
+        keys
     }
 
     /// Returns whether the zone skips the server's resource `key` without listing it.

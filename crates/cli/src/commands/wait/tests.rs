@@ -17,7 +17,13 @@ fn progress() -> Progress {
 
 fn wait_result(progress: &Progress, target: WaitTarget, version: u64) -> WaitResult {
     let statuses = Tracker::default().statuses(progress, target, version);
-    WaitResult { target, version, statuses, elapsed: Duration::from_millis(420) }
+    WaitResult {
+        target,
+        scope: Scope::AllMeshes,
+        version,
+        statuses,
+        elapsed: Duration::from_millis(420),
+    }
 }
 
 #[test]

@@ -30,6 +30,7 @@ async fn standalone_zone_runs_workloads() -> Result<()> {
         cluster.wait_for("kubectl get mesh default", "True").await?;
         cluster.apply("mesh.yaml", MESH).await?;
         cluster.namespace("shop").await?;
+        resources::check_pod_security(cluster).await?;
         resources::check_rendering(cluster).await?;
         resources::check_validation(cluster).await?;
         resources::check_denial_without_injectors(cluster).await?;

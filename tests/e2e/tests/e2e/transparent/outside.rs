@@ -1,8 +1,12 @@
 //! Calls to servers outside the mesh.
 
+use std::net::Ipv4Addr;
+
 use higuma_e2e::*;
+use tokio::sync::Mutex;
 
 use super::{assert_refused, instance};
+use crate::support::wait_eq;
 
 #[tokio::test]
 async fn only_declared_destinations_leave_the_mesh() -> Result<()> {
@@ -39,5 +43,48 @@ async fn only_declared_destinations_leave_the_mesh() -> Result<()> {
         assert_refused(&lab, "web", &format!("http://{host}:{port}")).await?;
     }
     lab.cli("get meshexternalservice shop -o yaml").ok().await?.assert_stdout("ip: \"242.");
+    lab.finish()
+}
+
+fn tcp_passthrough(host: Ipv4Addr, ports: &[u16]) -> String {
+    let to_match = |port| json!({"type": "IP", "value": host, "port": port, "protocol": "tcp"});
+    let matches = Value::from_iter(ports.iter().map(to_match));
+    json!({"type": "MeshPassthrough", "name": "a", "spec": {"default": {"appendMatch": matches}}})
+        .to_string()
+}
+
+#[tokio::test]
+async fn removing_a_passthrough_match_closes_only_its_connections() -> Result<()> {
+    const REMOVED: u16 = 7001;
+    const KEPT: u16 = 7002;
+
+    require!(Namespaces, Binary("curl"));
+    let topology =
+        Topology::new().zone("east", 1).workload("east", Workload::new("web").transparent());
+    let lab = Lab::namespaces(topology).await?;
+    let host = lab.address("remote-east")?;
+    lab.apply(&tcp_passthrough(host, &[REMOVED, KEPT])).await?;
+
+    let mut servers = Vec::new();
+    for port in [REMOVED, KEPT] {
+        let args =
+            format!("demo-app --bind {host}:{port} --service a --version a --zone a --instance a");
+        let server = lab.exec("remote-east", binary()?).args(args.split(' '));
+        servers.push(server.into_command()?.spawn()?);
+        instance(&lab, "web", &format!("http://{host}:{port}")).await?;
+    }
+    let removed = Mutex::new(lab.endpoint("web", "remote-east", REMOVED)?.http().await?);
+    let kept = Mutex::new(lab.endpoint("web", "remote-east", KEPT)?.http().await?);
+    removed.lock().await.get("/").await?.ok()?;
+    kept.lock().await.get("/").await?.ok()?;
+
+    let output = lab.apply(&tcp_passthrough(host, &[KEPT])).await?;
+    wait_eq("whether the connection is open", false, async || {
+        kept.lock().await.get("/").await?.ok()?;
+        Ok(removed.lock().await.get("/").await.is_ok())
+    })
+    .await?;
+    kept.lock().await.get("/").await?.ok()?;
+    output.assert_stderr("closes open connections to passthrough destinations");
     lab.finish()
 }
