@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use higuma_model::Kind;
+use higuma_model::{Kind, Resource};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
@@ -173,6 +173,15 @@ impl Cluster {
             }
         }
         rejected
+    }
+
+    /// Returns whether a stored Mesh came from this cluster, and its object is gone.
+    pub fn has_deleted(&self, mesh: &Resource) -> bool {
+        let Some(meshes) = self.manifests.get(&Kind::Mesh) else { return false };
+        let name = mesh.key.name();
+        let is_imported =
+            meshes.cluster.as_ref().is_some_and(|uid| mesh.source_cluster() == Some(uid));
+        is_imported && meshes.get("", name).is_none() && !meshes.is_omitted("", name)
     }
 
     /// Returns the cluster's UID, once everything that describes its pods has been listed from it.

@@ -216,6 +216,8 @@ impl Resource {
 
 /// Well-known label keys.
 pub mod labels {
+    /// Set by a zone on a DataplaneInsight, a ZoneIngress or a ZoneEgress: the ID of the proxy's last credential.
+    pub const CREDENTIAL: &str = "higuma.io/credential";
     pub const DISPLAY_NAME: &str = "kuma.io/display-name";
     pub const EFFECT: &str = "kuma.io/effect";
     pub const ENV: &str = "kuma.io/env";

@@ -125,9 +125,17 @@ fn redact(zone: &mut ZoneProgress, caller: &Caller) {
     zone.removed
         .retain(|proxy| proxy.rsplit_once(" of mesh ").is_none_or(|(_, mesh)| is_visible(mesh)));
     zone.laggards.retain(|proxy| caller.can_read(&Key::proxy(&proxy.mesh, &proxy.name)));
-    zone.skipped.retain(|skipped| {
-        let kind = skipped.r#type.parse();
-        kind.is_ok_and(|kind| caller.can_read(&Key::new(kind, &skipped.mesh, &skipped.name)))
+    zone.skipped.retain_mut(|skipped| {
+        let Ok(kind) = skipped.r#type.parse() else { return false };
+        let key = Key::new(kind, &skipped.mesh, &skipped.name);
+        if caller.can_read(&key) {
+            return true;
+        }
+
+        // A role must learn that its change has broken something in its mesh, even what it cannot read.
+        skipped.name = format!("hidden-{:016x}", key.fingerprint());
+        HIDDEN.clone_into(&mut skipped.reason);
+        skipped.namespace.is_empty() && key.owning_mesh().is_some_and(is_visible)
     });
     zone.unlisted_skips.retain(|skips| is_visible(&skips.mesh));
 

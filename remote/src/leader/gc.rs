@@ -6,7 +6,7 @@ use higuma_model::resource::labels;
 use higuma_model::{Check, Draft, Key, Kind, Operation, Resource};
 
 use crate::replica::peers::{Holder, LOST_AFTER};
-use crate::replica::registrar::plan::{Planner, close_subscriptions, insight_key};
+use crate::replica::registrar::plan::{Planner, insight_key};
 
 /// Time a proxy has to reconnect before its endpoints are tried last, so that a reconnect moves no
 /// traffic.
@@ -56,6 +56,11 @@ impl Planner<'_> {
             return self.remove_unless_running(key);
         }
         let is_due = context.now >= due;
+        if is_due && self.has_revoked_credential(key) {
+            self.require_unchanged(key.clone());
+            return self.delete(key);
+        }
+
         self.replan_at(key, if is_due { due + REMOVE_AFTER } else { due });
         let demoted = snapshot.get(key).filter(|proxy| is_due && !proxy.is_silent());
         if let Some(proxy) = demoted {
@@ -66,11 +71,7 @@ impl Planner<'_> {
         }
         let is_settled = is_due
             || (context.now >= context.settled_at && !matches!(holder, Some(Holder::Silent(_))));
-        if let Some(closed) =
-            insight.and_then(|insight| close_subscriptions(insight, context, is_settled))
-        {
-            self.put(key.mesh(), key.name(), &closed);
-        }
+        self.close_insight(key, is_settled);
     }
 
     /// Deletes a silent proxy, unless it is a sidecar that is silent only because its credential is rejected.

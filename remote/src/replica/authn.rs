@@ -18,6 +18,7 @@ use higuma_tokens::{
 };
 
 use crate::replica::clock::ProxyClock;
+use crate::replica::removed_meshes::is_mesh_removed;
 use crate::zone::{Zone, now};
 
 /// Whether proxies and ingresses need a token.
@@ -48,15 +49,6 @@ pub(crate) enum AuthnError {
         "{NOT_REGISTERED} any longer, because its mesh was deleted or removed from the meshes of this Zone"
     )]
     MeshRemoved,
-}
-
-/// Returns whether a Dataplane has outlived its mesh in this zone. It would miss every later denial, so it is evicted.
-///
-/// A zone that is empty or has not synced yet stores no Dataplane, and so evicts nothing.
-pub(crate) fn is_mesh_removed(snapshot: &Snapshot, key: &Key) -> bool {
-    key.kind() == Kind::Dataplane
-        && snapshot.get(&Key::mesh_resource(key.mesh())).is_none()
-        && snapshot.get(key).is_some()
 }
 
 impl AuthnError {

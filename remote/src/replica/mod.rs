@@ -28,6 +28,7 @@ pub(crate) mod pods;
 mod process;
 pub(crate) mod proxy_index;
 pub(crate) mod registrar;
+mod removed_meshes;
 pub(crate) mod revoked;
 mod stream;
 mod unmirror;

@@ -2,6 +2,7 @@
 //! of stream-registered Dataplanes and ingresses and of their insights. Each replica writes its own
 //! proxies, batched into one transaction per flush.
 
+mod credentials;
 mod departed;
 mod ingresses;
 mod input;

@@ -28,13 +28,14 @@ use tonic::Status;
 
 use crate::progress::skipped::{self, SkipList};
 use crate::replica::agents::Agent;
-use crate::replica::authn::{AuthnError, DataplaneAuth, Principal, RequestAuth, is_mesh_removed};
+use crate::replica::authn::{AuthnError, DataplaneAuth, Principal, RequestAuth};
 use crate::replica::connected::{ConnectedProxy, ConnectionGuard, RegisterError};
 use crate::replica::credential::Credential;
 use crate::replica::fanout::{Interest, Mailbox, Work, interest};
 use crate::replica::handshake::{MAX_LOG_PATH_BYTES, admit, describe, parse_node};
 use crate::replica::limits::{Job, Requests, Turn};
 use crate::replica::pods;
+use crate::replica::removed_meshes::is_mesh_removed;
 use crate::replica::verified::{VerifiedProxy, VerifyError};
 use crate::view::View;
 use crate::zone::{PARTITIONED, Zone, now, random};

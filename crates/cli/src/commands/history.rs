@@ -36,8 +36,11 @@ pub(crate) async fn history(args: &HistoryArgs) -> Result<(), Failure> {
         return print(output::value(&result, args.output)?);
     }
     let rows: Vec<_> = items.iter().flat_map(changes::rows).collect();
-    if rows.is_empty() {
+    let is_global = args.kind.is_some_and(|kind| kind.scope() == Scope::Global);
+    if rows.is_empty() && is_global {
         note("no changes found");
+    } else if rows.is_empty() {
+        note(format!("no changes found in mesh {mesh}; select another with --mesh"));
     } else {
         print(output::table(&changes::HEADER, &rows))?;
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use higuma_api::progress::SkippedResource;
 use higuma_model::{Key, Kind, printable_lines};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 use tokio::time::{Instant, timeout};
 
@@ -41,8 +41,8 @@ pub(crate) async fn wait(args: &WaitArgs) -> Result<(), Failure> {
         return Err(Failure::error(text));
     }
 
-    let meshes = Vec::from_iter(args.mesh.iter().map(|mesh| Key::mesh_resource(mesh)));
-    let receivers = Receivers { scope: Scope::of(&meshes), ..Receivers::all(args.target) };
+    let scope = requested_scope(&client, &args.mesh).await?;
+    let receivers = Receivers { scope, ..Receivers::all(args.target) };
     let result = poll_until_settled(&client, receivers, version, args.timeout).await?;
 
     // Any earlier write may be the one that the user waits for.
@@ -61,15 +61,34 @@ pub(crate) async fn wait(args: &WaitArgs) -> Result<(), Failure> {
     if args.output == Format::Table { print(summary) } else { Ok(()) }
 }
 
+/// Returns the scope of `--mesh`. A mesh that does not exist has no proxies, and would confirm anything.
+async fn requested_scope(client: &Client, meshes: &[String]) -> Result<Scope, Failure> {
+    let keys = Vec::from_iter(meshes.iter().map(|mesh| Key::mesh_resource(mesh)));
+    for key in &keys {
+        match client.send(&Request::resource(Method::GET, key)).await {
+            Ok(_) => {}
+            Err(CallError::Rejected(rejection)) if rejection.status == StatusCode::NOT_FOUND => {
+                let name = key.name();
+                let text = format!("mesh {name} does not exist; omit --mesh to wait for all");
+                return Err(Failure::error(text));
+            }
+            // The role cannot tell whether the mesh exists, and may not see its proxies.
+            Err(CallError::Rejected(rejection)) if rejection.status == StatusCode::FORBIDDEN => {
+                return Ok(Scope::AllMeshes);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(Scope::of(&keys))
+}
+
 /// Returns the current version of the server's store.
 async fn latest_version(client: &Client) -> Result<u64, Failure> {
     let list =
         async |collection| client.send(&Request::get(&[collection]).query("size", "1")).await;
     let version = match list("zones").await {
         // A role that is limited to some meshes cannot read zones.
-        Err(CallError::Rejected(rejection))
-            if rejection.status == reqwest::StatusCode::FORBIDDEN =>
-        {
+        Err(CallError::Rejected(rejection)) if rejection.status == StatusCode::FORBIDDEN => {
             list("meshes").await?.version
         }
         result => result?.version,
@@ -200,7 +219,7 @@ impl PendingWait<'_> {
         // An earlier write of the resource may still have been on its way.
         match self.session.client.send(&Request::resource(Method::GET, key)).await {
             Ok(stored) => stored.modified_at.is_none_or(|written| written <= confirmed),
-            // A role may be unable to read what its change has broken.
+            // The report hides the name of a resource that the role cannot read.
             Err(_) => true,
         }
     }

@@ -46,10 +46,12 @@ impl Admission<'_> {
 
     /// Rejects the deletion of a mesh in which zones own policies or services. Only those zones can delete
     /// them, and they would take effect again in a new mesh of the same name.
+    ///
+    /// Those of Kubernetes namespaces do not count. Any tenant can create one in any mesh, also after it is recreated.
     pub(super) fn check_no_zone_policies(&self, mesh: &str) -> Result<(), Rejection> {
         let is_blocking = |policy: &&Resource| match (self.role, &policy.owner) {
             (Role::Global, Owner::Zone(zone)) if policy.key.mesh() == mesh => {
-                self.snapshot.zone(zone).may_serve(mesh)
+                policy.tenant_namespace().is_none() && self.snapshot.zone(zone).may_serve(mesh)
             }
             _ => false,
         };

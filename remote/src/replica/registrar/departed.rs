@@ -11,8 +11,8 @@ use higuma_tokens::TokenError;
 
 use super::plan::{Plan, insight_key};
 use super::presence::format_stream_id;
-use crate::replica::authn::is_mesh_removed;
 use crate::replica::connected::{ConnectedProxy, ProxyTable};
+use crate::replica::removed_meshes::is_removal_recorded;
 
 /// The registered proxies whose last stream ended at this replica.
 #[derive(Default)]
@@ -52,7 +52,7 @@ impl DepartedProxies {
                 snapshot.get(key).filter(|stored| stored.is_silent() && !written.contains(key));
             let Some(stored) = stored else { continue };
 
-            if has_left(proxy) || is_mesh_removed(snapshot, key) {
+            if has_left(proxy) || is_removal_recorded(snapshot, key) {
                 delete(stored, plan);
                 continue;
             }
@@ -82,6 +82,7 @@ mod tests {
     use higuma_model::{Owner, Timestamp};
 
     use super::*;
+    use crate::replica::removed_meshes;
 
     fn with_mesh(proxy: Resource) -> Snapshot {
         snapshot([mesh("default").resource(Owner::Global, 1), proxy])
@@ -108,8 +109,9 @@ mod tests {
         let web = || dataplane("web-1").tag("kuma.io/service", "web").inbound(80);
         let [normal, silent] = [web(), web().label(labels::SILENT, "true")]
             .map(|web| with_mesh(web.resource(Owner::zone("east"), 1)));
-        let without_mesh =
-            snapshot([web().label(labels::SILENT, "true").resource(Owner::zone("east"), 1)]);
+        let record = removed_meshes::record("default").to_resource(Owner::zone("east"));
+        let orphan = web().label(labels::SILENT, "true").resource(Owner::zone("east"), 1);
+        let without_mesh = snapshot([orphan, record]);
         let (mut connected, empty) = (ProxyTable::default(), ProxyTable::default());
         let key = web().document().key();
         connected.insert(key.clone(), ConnectedProxy::new(1, "i", web().document(), Timestamp(0)));

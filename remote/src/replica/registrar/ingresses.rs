@@ -4,6 +4,7 @@ use higuma_model::spec::{AvailableService, ZoneIngress};
 use higuma_model::{Key, Labels, Metric, Operation};
 use higuma_xds::{World, available_services};
 
+use super::credentials::credential_label;
 use super::plan::Planner;
 use crate::replica::connected::{ConnectedProxy, ProxyTable};
 
@@ -42,7 +43,8 @@ impl Planner<'_> {
     }
 
     fn register_ingress(&mut self, proxy: &ConnectedProxy, services: &[AvailableService]) {
-        let document = proxy.verified.document().unpack();
+        let mut document = proxy.verified.document().unpack();
+        document.labels.extend(credential_label(proxy));
         match serde_json::from_value::<ZoneIngress>(document.spec.into()) {
             Ok(mut ingress) => {
                 ingress.zone = self.role.zone().map_or_else(String::new, |zone| zone.to_string());

@@ -19,14 +19,15 @@ use higuma_model::{
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::credentials::credential_label;
 use super::input::{Dependencies, Input};
 use super::presence::format_stream_id;
 use super::rates::{ChangeRates, Turns};
 use crate::leader::services::{ServiceRetries, UnusedServices};
 use crate::leader::vips::{AllocationInputs, UnclaimedNames};
 use crate::replica::connected::{ConnectedProxy, ProxyTable};
-use crate::replica::health;
 use crate::replica::peers::ReplicaView;
+use crate::replica::{health, removed_meshes};
 use crate::view::View;
 
 /// Delay before retrying a registration that exceeded the quota.
@@ -197,6 +198,7 @@ pub(crate) fn plan(
     planner.register_ingresses(connected, &view.world);
     let mut expiry = None;
     if context.is_leader {
+        planner.record_removed_meshes(&view.snapshot, &changed);
         expiry = planner.reconcile_services(view);
         planner.allocate_vips(&view.world);
     } else {
@@ -233,6 +235,10 @@ fn changed_proxies(
                 proxies.extend(state.dependencies.readers(key).chain(proxy_of(key)));
                 let [old, new] =
                     [&earlier, snapshot].map(|source| source.get(key).map(Arc::as_ref));
+                if key.kind() == Kind::Mesh && new.is_none() {
+                    let orphans = snapshot.in_mesh(Kind::Dataplane, key.name());
+                    proxies.extend(orphans.map(|orphan| orphan.key.clone()));
+                }
                 if services.replace(old, new) {
                     state.settled_vips = None;
                 }
@@ -331,6 +337,9 @@ impl Planner<'_> {
             // A pod's document may be a copy of the stored one.
             document.labels.remove(labels::STARTING);
         }
+        if key.kind().is_zone_proxy() {
+            document.labels.extend(credential_label(proxy));
+        }
 
         // Each proxy fit the quota when its stream opened, but together they may not, and a pod can grow.
         let mut result = self.put_proxy(&admission, document.clone());
@@ -358,7 +367,7 @@ impl Planner<'_> {
             ..DiscoverySubscription::default()
         };
         let insight = DataplaneInsight { subscriptions: vec![subscription], mtls: None };
-        self.put(key.mesh(), key.name(), &insight);
+        self.put_labeled(insight_key(key), &credential_label(proxy), &insight);
     }
 
     fn put_proxy(
@@ -395,6 +404,24 @@ impl Planner<'_> {
             }
         }
         document
+    }
+
+    fn record_removed_meshes(&mut self, snapshot: &Snapshot, proxies: &[Key]) {
+        let orphans = proxies.iter().filter(|key| removed_meshes::needs_record(snapshot, key));
+        for mesh in BTreeSet::from_iter(orphans.map(Key::mesh)) {
+            self.plan.operations.push(Operation::Put(removed_meshes::record(mesh)));
+        }
+    }
+
+    /// Stores a proxy's insight with its subscriptions closed. See [`close_subscriptions`] for `all`.
+    pub(crate) fn close_insight(&mut self, proxy: &Key, all: bool) {
+        let key = insight_key(proxy);
+        let Some(stored) = self.snapshot.get(&key) else { return };
+        let Some(closed) = close_subscriptions(stored, self.context, all) else { return };
+
+        let mut kept = stored.labels.clone();
+        kept.retain(|label, _| label == labels::CREDENTIAL);
+        self.put_labeled(key, &kept, &closed);
     }
 
     pub(crate) fn replan_at(&mut self, key: &Key, at: Instant) {
@@ -467,7 +494,7 @@ pub(crate) fn insight_key(proxy: &Key) -> Key {
 
 /// Returns the insight with the open subscriptions of this process closed, or those of every
 /// process if `all` is set. Returns `None` if nothing changes.
-pub(crate) fn close_subscriptions(
+fn close_subscriptions(
     insight: &Resource,
     context: &PlanContext<'_>,
     all: bool,

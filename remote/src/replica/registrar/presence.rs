@@ -4,7 +4,7 @@
 use higuma_model::spec::Presence;
 use higuma_model::{Check, Key, Operation};
 
-use super::plan::{Planner, close_subscriptions, insight_key};
+use super::plan::Planner;
 use crate::replica::connected::ConnectedProxy;
 use crate::replica::peers::Holder;
 use crate::replica::process;
@@ -76,12 +76,7 @@ impl Planner<'_> {
         if self.holder(key) == Some(Holder::Local) {
             self.delete_presence(key);
         }
-        let insight = self.snapshot.get(&insight_key(key));
-        if let Some(closed) =
-            insight.and_then(|insight| close_subscriptions(insight, self.context, false))
-        {
-            self.put(key.mesh(), key.name(), &closed);
-        }
+        self.close_insight(key, false);
     }
 
     /// Deletes a proxy's Presence, if any, unless another replica writes it first.

@@ -375,6 +375,21 @@ async fn wait_fails_for_a_secret_that_the_egress_rejects() -> Result<()> {
     eventually("the service is in effect again", || lab.cli("wait").ok()).await?;
     let delete = lab.cli("delete secret client-key --yes --wait --timeout 100s");
     delete.fails(5, "skips MeshExternalService bank").await?;
+
+    // So does a role that cannot read the service.
+    let binding = "{users: [ann], meshes: [default], types: [Secret], access: write}";
+    lab.write("roles.yaml", &format!("bindings: [{binding}]"))?;
+    lab.configure("remote", Settings::new().flag("--roles", "roles.yaml"))?;
+    lab.restart("remote").await?;
+    let token = lab.cli("generate user-token --valid-for 1h --name ann").ok().await?;
+    lab.write("ann", token.stdout.trim())?;
+
+    lab.apply(&secret(&key.serialize_pem())).await?;
+    eventually("the service is in effect again", || lab.cli("wait").ok()).await?;
+    let delete = lab.cli("delete secret client-key --yes --wait --timeout 100s --token-file ann");
+    let output = delete.exits(5).await?;
+    output.assert_stderr("skips MeshExternalService hidden-");
+    assert_omits(&output.stderr, "bank");
     lab.finish()
 }
 
@@ -835,6 +850,7 @@ async fn later_wait_fails_while_a_resource_of_its_meshes_is_skipped() -> Result<
     let report = lab.cli("wait --mesh default -o json").exits(5).await?;
     assert_eq!(serde_json::from_str::<Value>(&report.stdout)?["state"], "skipped");
     lab.cli("wait --mesh other").ok().await?;
+    lab.cli("wait --mesh misspelled").fails(1, "does not exist").await?;
     lab.finish()
 }
 
@@ -854,15 +870,48 @@ async fn proxies_close_their_inbounds_when_their_zone_loses_their_mesh() -> Resu
     apply(&lab, "{type: Zone, name: east, meshes: [other]}", "--yes").ok().await?;
     wait_eq("whether the inbound listens", false, async || Ok(inbound.connect().await.is_ok()))
         .await?;
-    eventually("the global no longer lists the proxies", || async {
-        let output = lab.cli("get dataplanes -o name").ok().await?;
-        ensure!(output.stdout.is_empty(), "{output}");
-        Ok(())
-    })
-    .await?;
+    wait_until_unlisted(&lab, "get dataplanes", "api").await?;
 
     apply(&lab, "{type: Zone, name: east, meshes: [default, other]}", "--yes").ok().await?;
     wait_status(&lab, "api", 200).await?;
+
+    // This time the agent returns only after its Dataplane is gone.
+    lab.signal("api-dp", Signal::STOP)?;
+    lab.restart("remote").await?;
+    apply(&lab, "{type: Zone, name: east, meshes: [other]}", "--yes").ok().await?;
+    eventually("the zone loses the mesh", || lab.cli_at("east", "get mesh default").exits(1))
+        .await?;
+    lab.cli_at("east", "delete dataplane api --yes").ok().await?;
+    lab.signal("api-dp", Signal::CONT)?;
+    wait_eq("whether the inbound listens", false, async || Ok(inbound.connect().await.is_ok()))
+        .await?;
+    lab.finish()
+}
+
+/// Waits until the output of a `get` command lacks `name`.
+async fn wait_until_unlisted(lab: &Lab, command: &str, name: &str) -> Result<()> {
+    eventually(&format!("`{command}` no longer lists {name}"), || async {
+        let output = lab.cli(&format!("{command} -o name")).ok().await?;
+        ensure!(!output.stdout.contains(name), "{output}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn revoked_proxies_are_removed_even_if_their_zone_has_restarted() -> Result<()> {
+    let lab = Lab::loopback(one_zone().egress("east")).await?;
+    wait_status(&lab, "api", 200).await?;
+
+    lab.signal("api-dp,egress-east", Signal::STOP)?;
+    lab.restart("remote").await?;
+    lab.cli("token revoke --file proxies/api.token").ok().await?;
+    lab.cli("token revoke --file proxies/egress-east.token").ok().await?;
+
+    wait_until_unlisted(&lab, "get dataplanes", "api").await?;
+    wait_until_unlisted(&lab, "get zoneegresses", "egress").await?;
+    wait_status(&lab, "api", 503).await?;
+    lab.signal("api-dp,egress-east", Signal::CONT)?;
     lab.finish()
 }
 

@@ -20,6 +20,24 @@ fn deletes_mesh_only_without_dataplanes() {
 }
 
 #[test]
+fn policy_of_a_namespace_does_not_keep_its_mesh() {
+    let key = Key::mesh_resource("default");
+    let can_delete = |policy: &Resource| {
+        let state = testing::snapshot([default_mesh(), policy.clone()]);
+        admission(&state, &Role::Global).delete(&key, None).is_ok()
+    };
+
+    let mut policy = web().resource(Owner::zone("east"), 2);
+    policy.key = Key::new(Kind::MeshTimeout, "default", "slow.evil");
+    assert!(!can_delete(&policy));
+
+    for label in [labels::NAMESPACE, labels::SOURCE_NAMESPACE] {
+        policy.labels.insert(label.to_owned(), "evil".to_owned());
+    }
+    assert!(can_delete(&policy));
+}
+
+#[test]
 fn deletes_zone_only_when_offline() {
     let zone = || testing::zone("east").resource(Owner::Global, 1);
     let insight = |connected: bool| {

@@ -37,7 +37,8 @@ async fn standalone_zone_runs_workloads() -> Result<()> {
         resources::check_sources(cluster).await?;
         resources::check_tenants(cluster).await?;
         resources::create_unlistable_objects(cluster).await?;
-        workloads::check(cluster).await
+        workloads::check(cluster).await?;
+        resources::check_pending_mesh_deletion(cluster).await
     })
     .await
 }

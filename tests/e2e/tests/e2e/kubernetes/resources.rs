@@ -229,6 +229,18 @@ pub(super) async fn check_sources(cluster: &Cluster) -> Result<()> {
     cluster.wait_for(&format!("{HIGUMA} get secrets"), "key").await.map(drop)
 }
 
+/// Deletes the Mesh while it still has proxies.
+pub(super) async fn check_pending_mesh_deletion(cluster: &Cluster) -> Result<()> {
+    const FINDING: &str = "mesh default is deleted on Kubernetes";
+
+    let check = format!("{HIGUMA} check || true");
+    ensure!(!cluster.run(&check).await?.contains(FINDING), "the mesh is not deleted yet");
+
+    cluster.run("kubectl annotate mesh default higuma.io/disable-mtls=true").await?;
+    cluster.run("kubectl delete mesh default").await?;
+    cluster.wait_for(&check, FINDING).await.map(drop)
+}
+
 /// Keeps the pods of `shop` off their node. The injected pods of the later checks must still be admitted.
 pub(super) async fn check_pod_security(cluster: &Cluster) -> Result<()> {
     cluster.run("kubectl apply -f deploy/pod-security.yaml").await?;
