@@ -201,7 +201,9 @@ async fn health(zone: &Zone) -> ZoneHealth {
     let sync_problem = async { zone.global.get()?.confirm_sync(zone).await.err() };
     let (probed, sync_problem, index_problem) =
         tokio::join!(zone.store.probe_cluster(), Box::pin(sync_problem), index_problem(zone));
-    let watch_problem = zone.kubernetes.as_ref().and_then(|watcher| watcher.problem());
+    let watch_problem = zone.kubernetes.as_ref().and_then(|watcher| {
+        watcher.problem().or_else(|| watcher.undeleted_mesh(&zone.store.snapshot()))
+    });
     let sync_problem = sync_problem.or(index_problem).or(watch_problem);
 
     let sync_problem = zone.safe_mode.then(|| crate::start::SAFE_MODE.to_owned()).or(sync_problem);

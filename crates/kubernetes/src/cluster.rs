@@ -176,7 +176,7 @@ impl Cluster {
     }
 
     /// Returns whether a stored Mesh came from this cluster, and its object is gone.
-    pub fn has_deleted(&self, mesh: &Resource) -> bool {
+    pub(crate) fn has_deleted(&self, mesh: &Resource) -> bool {
         let Some(meshes) = self.manifests.get(&Kind::Mesh) else { return false };
         let name = mesh.key.name();
         let is_imported =

@@ -343,7 +343,10 @@ fn check_mesh_deletion(mesh: &Value) -> anyhow::Result<Vec<String>> {
         "this would delete the mesh's CA, and turn off mTLS if the mesh is created again. To confirm, \
          first add the annotation {DISABLE_MTLS}: \"true\""
     );
-    Ok(vec!["the mesh stays in effect while it has proxies, or zones own policies in it; `higuma check` fails until then".to_owned()])
+
+    let warning = "the mesh stays in effect while it has proxies, or zones own policies in it; \
+        `higuma check` fails until then";
+    Ok(vec![warning.to_owned()])
 }
 
 /// Validates an object that replaces `old`, and returns its warnings. Returns `None` if it belongs

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use higuma_model::{Backoff, Kind, Role};
+use higuma_model::{Backoff, Kind, Role, Snapshot};
 use higuma_serve::Readiness;
 use kube::Client;
 use tokio::sync::watch;
@@ -80,6 +80,19 @@ impl Watcher {
     /// Describes the kinds whose changes do not arrive, if there are any.
     pub fn problem(&self) -> Option<String> {
         self.lags().problem()
+    }
+
+    /// Describes a mesh that is still stored, although kubectl has confirmed its deletion.
+    pub fn undeleted_mesh(&self, snapshot: &Snapshot) -> Option<String> {
+        let cluster = self.cluster().borrow().clone();
+        let owner = self.placement.role.owner();
+
+        let mut meshes = snapshot.of_kind(Kind::Mesh);
+        let mesh = meshes.find(|mesh| mesh.owner == owner && cluster.has_deleted(mesh))?;
+        Some(format!(
+            "mesh {} is deleted on Kubernetes, but it and its tokens are still in effect: stop its proxies",
+            mesh.key.name()
+        ))
     }
 
     /// Returns whether [`catch_up`](Self::catch_up) has been waiting for seconds.

@@ -322,23 +322,11 @@ fn unwatched(api: &Api) -> Vec<Finding> {
     vec![finding(Status::Fail, message, "check that `kubectl get KIND --all-namespaces` works")]
 }
 
-/// Reports the meshes that are still in effect, although kubectl has confirmed their deletion.
+/// A standalone zone reports the same as a part of its health.
 fn undeleted(api: &Api, state: &Snapshot) -> Vec<Finding> {
     let Some(watcher) = &api.kubernetes else { return Vec::new() };
-    let cluster = watcher.cluster().borrow().clone();
-
-    let mut findings = Vec::new();
-    for mesh in state.of_kind(Kind::Mesh) {
-        if mesh.owner == api.role.owner() && cluster.has_deleted(mesh) {
-            let name = mesh.key.name();
-            let message = format!(
-                "mesh {name} is deleted on Kubernetes, but it and its tokens are still in effect"
-            );
-            let fix = "stop its proxies, and delete the policies that zones own in it";
-            findings.push(finding(Status::Fail, message, fix));
-        }
-    }
-    findings
+    let Some(problem) = watcher.undeleted_mesh(state) else { return Vec::new() };
+    vec![finding(Status::Fail, problem, "also delete the policies that zones own in it")]
 }
 
 /// Reports resources that the zone still uses, although their owners may have deleted them.

@@ -245,7 +245,7 @@ name: ring
 spec:
   to: [{targetRef: {kind: MeshExternalService, name: large}, default: {loadBalancer: {type: RingHash, ringHash: {minRingSize: 8000000}}}}]
 ";
-    lab.apply(ring).await?.assert_stderr("--quota mesh/default.proxy-memory=LIMIT");
+    apply(&lab, ring, WAIT).fails(5, "--quota mesh/default.proxy-memory=LIMIT").await?;
     let clusters = lab.envoy_admin("egress-east")?.get("/config_dump").await?.body;
     assert_omits(&clusters, "8000000");
     lab.finish()
