@@ -32,7 +32,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// A response has a key and a few certificates.
-const MAX_RESPONSE_BYTES: u64 = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// The files of a Secret, by name.
 type Files = BTreeMap<String, String>;
@@ -55,6 +55,26 @@ fn tls_files(ca: &str, issued: IssuedCert) -> Files {
         ("key.pem", issued.key_pem),
     ];
     files.map(|(name, pem)| (name.to_owned(), pem)).into()
+}
+
+fn renewal_client(transport: &Transport) -> reqwest::Result<reqwest::Client> {
+    let builder = reqwest::Client::builder().no_proxy().timeout(TIMEOUT / 4);
+    builder.tls_backend_preconfigured((*transport.rustls_client()).clone()).build()
+}
+
+/// Reads the global's response to a renewal, which need not declare its length.
+async fn read_files(mut response: reqwest::Response) -> Result<Files> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        body.extend_from_slice(&chunk);
+        ensure!(
+            body.len() <= MAX_RESPONSE_BYTES,
+            "the response exceeds {MAX_RESPONSE_BYTES} bytes"
+        );
+    }
+
+    ensure!(response.status().is_success(), "{}", String::from_utf8_lossy(&body));
+    Ok(serde_json::from_slice(&body)?)
 }
 
 /// Returns whether a certificate is missing or has passed two thirds of its lifetime.
@@ -186,21 +206,13 @@ impl Issuer {
             file(files, "cert.pem"),
             file(files, "key.pem"),
         )?;
-        let client = reqwest::Client::builder().no_proxy().timeout(TIMEOUT / 4);
-        let client =
-            client.tls_backend_preconfigured((*transport.rustls_client()).clone()).build()?;
+        let client = renewal_client(&transport)?;
         let mut result = Err(anyhow::anyhow!("no address"));
         for address in &self.args.global {
             let request = client.post(format!("https://{address}/certificate"));
             let request = request.header("client-id", self.args.zone.clone().unwrap_or_default());
             result = async {
-                let response = request.send().await?;
-                ensure!(
-                    response.content_length().is_some_and(|it| it <= MAX_RESPONSE_BYTES),
-                    "rejected"
-                );
-                ensure!(response.status().is_success(), "{}", response.text().await?);
-                let new: Files = response.json().await?;
+                let new = read_files(request.send().await?).await?;
                 Transport::from_pem(
                     file(&new, "ca.pem"),
                     file(&new, "cert.pem"),
@@ -288,4 +300,37 @@ fn joined(mut installed: Files, current: &Files) -> Result<Files> {
     }
     installed.insert(ORIGIN_FILE.to_owned(), pem);
     Ok(installed)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn reads_a_renewal_without_a_declared_length() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/certificate", listener.local_addr().unwrap());
+        let server = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n") {
+                request.push(stream.read_u8().await.unwrap());
+            }
+            let response = "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{\"cert.pem\": \"new\"}";
+            stream.write_all(response.as_bytes()).await.unwrap();
+        };
+
+        let authority = Authority::generate("test", CA_LIFETIME).unwrap();
+        let subject = Subject { dns: vec!["zone".to_owned()], ..Subject::default() };
+        let own = authority.issue(&subject, TIMEOUT).unwrap();
+        let transport =
+            Transport::from_pem(authority.certificate_pem(), &own.certificate_pem, &own.key_pem);
+        let client = renewal_client(&transport.unwrap()).unwrap();
+        let ((), response) = tokio::join!(server, client.post(url).send());
+
+        let files = read_files(response.unwrap()).await.unwrap();
+        assert_eq!(file(&files, "cert.pem"), "new");
+    }
 }
