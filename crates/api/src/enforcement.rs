@@ -1,4 +1,9 @@
-//! How an agent tells its zone when Envoy should check permissions.
+//! How an agent tells its zone when Envoy should check permissions, and whether it sheds load.
+
+/// A key in Envoy's node metadata, set to `true` by an agent that configures the overload manager.
+///
+/// Only then do the listeners cooperate with it, so that upgrading a zone replaces none.
+pub const SHEDS_LOAD_KEY: &str = "higuma.sheds-load";
 
 /// The key of the [`Enforcement`] in Envoy's node metadata.
 pub const ENFORCEMENT_KEY: &str = "higuma.enforcement";

@@ -157,6 +157,14 @@ pub struct ProxyArgs {
         value_parser = clap::value_parser!(u32).range(1..=256), hide_short_help = true)]
     pub concurrency: u32,
 
+    /// Memory that the agent and Envoy may use, such as 256MiB
+    ///
+    /// Envoy rejects new inbound connections while its heap exceeds 70% of it. Defaults to the limit
+    /// that this process's cgroup has at the start, or else the host's memory.
+    #[arg(long, env = "HIGUMA_MEMORY_LIMIT", value_name = "SIZE",
+        value_parser = crate::overload::parse_memory_limit, hide_short_help = true)]
+    pub memory_limit: Option<u64>,
+
     /// Drain time on shutdown and listener changes
     #[arg(long, env = "HIGUMA_DRAIN_TIME", value_name = "DURATION", default_value = "5s",
         value_parser = parse_drain_time, hide_short_help = true)]
@@ -277,6 +285,7 @@ mod tests {
             Case { flag: ["--drain-time", "0.5s"], expected: "whole seconds" },
             Case { flag: ["--drain-time", "90m"], expected: "from 0s to 1h" },
             Case { flag: ["--concurrency", "0"], expected: "0 is not in 1..=256" },
+            Case { flag: ["--memory-limit", "256"], expected: "at least 32MiB" },
             Case { flag: ["--admin", "localhost"], expected: "invalid socket address" },
             Case { flag: ["--envoy-log-level", "loud"], expected: "possible values: trace" },
         ];

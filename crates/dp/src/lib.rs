@@ -27,6 +27,7 @@ mod host;
 mod kubelet;
 mod lifecycle;
 mod outbounds;
+mod overload;
 mod ports;
 mod query;
 pub mod redirect;

@@ -28,7 +28,7 @@ use crate::settings::Settings;
 use crate::{
     Admin, BoundOutbounds, Envoy, KubeletArgs, Launcher, ProxyArgs, ProxyDocument, health, scrape,
 };
-use crate::{host, redirect, replicas};
+use crate::{host, overload, redirect, replicas};
 use agent::Agent;
 use leave::{LEAVE_TIMEOUT, LeaveRequest, MIRROR_GRACE, MIRROR_TIMEOUT};
 use metrics::ProxyMetrics;
@@ -307,6 +307,7 @@ impl Proxy {
         self.metrics.up.set(1);
         tracing::info!(pid = envoy.id(), admin = %self.agent.admin, "Envoy started");
         let probe = (envoy.admin().clone(), envoy.is_dynamic());
+        let rejections = overload::report(envoy.admin().clone());
         let replicas = replicas::discover(&self.settings.control_plane, &self.document);
         let limiter = self
             .agent
@@ -321,6 +322,7 @@ impl Proxy {
                 anyhow::bail!("{}", exit?);
             }
             never = self.watch_readiness(probe.0, probe.1) => match never {},
+            never = rejections => match never {},
             never = replicas => match never {},
             Some(never) = &mut limiter => match never {},
             never = redirect::monitor(&self.readiness), if self.sidecar.dns_port.is_some() => {
@@ -353,6 +355,7 @@ impl Proxy {
         request.metrics = self.metrics_addr;
         request.capabilities = self.args.capabilities;
         request.resolver = self.resolver;
+        request.memory_limit = self.args.memory_limit.or_else(overload::detect_memory_limit);
         request
     }
 

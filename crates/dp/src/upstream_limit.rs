@@ -54,6 +54,11 @@ impl FileLimit {
         self.0 / 3
     }
 
+    /// Returns how many inbound connections a sidecar accepts. Each can need a second file, for the application.
+    pub(crate) fn sidecar_connections(self) -> u64 {
+        self.0 / 2
+    }
+
     /// Returns the files for health checks, and for the connections that open between two polls.
     fn reserve(self) -> u64 {
         self.0 / 16

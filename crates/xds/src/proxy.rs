@@ -34,6 +34,8 @@ pub struct Proxy {
     pub node_address: Option<IpAddr>,
     /// For an ingress or an egress, the connections that its limit of open files allows.
     pub max_connections: Option<u32>,
+    /// Whether Envoy's overload manager sheds connections near a limit of memory or open files.
+    pub sheds_load: bool,
     pub enforcement: Enforcement,
     pub patches: PatchStatus,
     pub rejected: RejectedServices,
@@ -91,6 +93,7 @@ impl Proxy {
             system_roots: None,
             node_address: None,
             max_connections: None,
+            sheds_load: false,
             enforcement: Enforcement::Handshake,
             patches: PatchStatus::default(),
             rejected: RejectedServices::default(),

@@ -4,10 +4,12 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use higuma_api::enforcement::SHEDS_LOAD_KEY;
 use serde_json::{Value, json};
 
 use super::Request;
 use crate::AdminAddress;
+use crate::overload::{self, Limits};
 use crate::upstream_limit::FileLimit;
 
 /// Envoy's reconnect back-off also paces the agent's attempts to reach the zone. The zone's grace
@@ -54,9 +56,7 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
         );
         metadata.extend(request.metrics.map(|addr| ("higuma.metrics".to_owned(), json!(addr))));
     }
-    if request.dataplane.is_none() {
-        limit_connections(config);
-    }
+    shed_load(config, request);
     let Some(services) = config.pointer_mut("/dynamicResources/adsConfig/grpcServices") else {
         return;
     };
@@ -82,21 +82,21 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
     }
 }
 
-/// Makes an ingress or an egress reject the connections that it has no files for, because Envoy would crash.
-fn limit_connections(config: &mut Value) {
-    let Some(files) = FileLimit::inherited() else { return };
-    let connections = files.downstream_connections().to_string();
-    let monitor = json!({
-        "name": "envoy.resource_monitors.global_downstream_max_connections",
-        "typedConfig": {
-            "@type": "type.googleapis.com/envoy.extensions.resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig",
-            "maxActiveDownstreamConnections": connections,
-        },
+/// Makes Envoy reject the inbound connections that it has no memory or files for, because it would crash.
+fn shed_load(config: &mut Value, request: &Request) {
+    let is_sidecar = request.dataplane.is_some();
+    let inbound_connections = FileLimit::inherited().map(|files| {
+        if is_sidecar { files.sidecar_connections() } else { files.downstream_connections() }
     });
-    config["overloadManager"] = json!({"resourceMonitors": [monitor]});
+
+    let limits = Limits { memory_bytes: request.memory_limit, inbound_connections };
+    config["overloadManager"] = overload::manager(limits);
     config["admin"]["ignoreGlobalConnLimit"] = true.into();
-    if let Some(Value::Object(metadata)) = config.pointer_mut("/node/metadata") {
-        metadata.insert("higuma.max-connections".to_owned(), connections.into());
+
+    let Some(Value::Object(metadata)) = config.pointer_mut("/node/metadata") else { return };
+    metadata.insert(SHEDS_LOAD_KEY.to_owned(), json!("true"));
+    if !is_sidecar && let Some(count) = inbound_connections {
+        metadata.insert("higuma.max-connections".to_owned(), count.to_string().into());
     }
 }
 

@@ -8,7 +8,7 @@ use envoy_types::pb::envoy::extensions::filters::listener::tls_inspector::v3::Tl
 use envoy_types::pb::envoy::extensions::filters::network::direct_response::v3::Config as DirectResponse;
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
 use envoy_types::pb::envoy::extensions::filters::network::sni_cluster::v3::SniCluster;
-use envoy_types::pb::google::protobuf::BoolValue;
+use envoy_types::pb::google::protobuf::{BoolValue, Duration as ProtoDuration};
 use higuma_api::enforcement::Enforcement;
 use higuma_policy::plan::{CONNECT_ATTEMPTS, Limit};
 use prost::Message as _;
@@ -29,6 +29,10 @@ use crate::world::Fallback;
 /// A client that sends nothing for this long is treated as plaintext. Proxies start the handshake
 /// immediately.
 const TLS_INSPECTOR_TIMEOUT_SECS: i64 = 1;
+/// Bounds how long a client holds a connection before it has an identity. The overload manager shortens it.
+const HANDSHAKE_TIMEOUT_SECS: i64 = 15;
+/// Fits the ClientHello of a proxy, and grows for a larger one. By default each connection takes 16 KiB.
+const INSPECTOR_BUFFER_BYTES: u32 = 2 << 10;
 /// Envoy parses a whole read before it frees any request in it.
 const MONITORING_BUFFER_BYTES: u32 = 16 << 10;
 
@@ -137,6 +141,7 @@ fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> p
     };
     let mtls = plan.mtls.as_ref().map(|authorization| pb::FilterChain {
         transport_socket: Some(tls::downstream(authorization, plan.tls.as_deref())),
+        transport_socket_connect_timeout: handshake_timeout(plan),
         ..chain(true)
     });
     let (direction, tcp_keepalive) = match plan.direction {
@@ -160,22 +165,35 @@ fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> p
         listener.per_connection_buffer_limit_bytes = uint32(MONITORING_BUFFER_BYTES);
     }
 
+    // A flood of the inbounds must not stop the application's own calls.
+    if plan.sheds_load && plan.direction == Direction::Outbound {
+        listener.bypass_overload_manager = true;
+        listener.ignore_global_conn_limit = true;
+    }
+
     // The handshake is inspected in STRICT mode too, because changing a listener filter closes all
     // connections. A plaintext client of a server-first protocol is connected after one second.
     if plan.mtls.is_some() {
-        listener.listener_filters = vec![tls_inspector()];
+        listener.listener_filters = vec![tls_inspector(plan)];
         listener.listener_filters_timeout = seconds(TLS_INSPECTOR_TIMEOUT_SECS);
         listener.continue_on_listener_filters_timeout = true;
     }
     listener
 }
 
-pub(super) fn tls_inspector() -> pb::ListenerFilter {
+fn handshake_timeout(plan: &ListenerPlan) -> Option<ProtoDuration> {
+    seconds(HANDSHAKE_TIMEOUT_SECS).filter(|_| plan.sheds_load)
+}
+
+pub(super) fn tls_inspector(plan: &ListenerPlan) -> pb::ListenerFilter {
+    let mut inspector = TlsInspector::default();
+    if plan.sheds_load && plan.direction == Direction::Inbound {
+        inspector.initial_read_buffer_size = uint32(INSPECTOR_BUFFER_BYTES);
+    }
+
     pb::ListenerFilter {
         name: "envoy.filters.listener.tls_inspector".to_owned(),
-        config_type: Some(pb::listener_filter::ConfigType::TypedConfig(pack(
-            TlsInspector::default(),
-        ))),
+        config_type: Some(pb::listener_filter::ConfigType::TypedConfig(pack(inspector))),
         ..Default::default()
     }
 }
@@ -204,8 +222,14 @@ fn by_sni(
         filters: vec![proxy(cluster.clone())],
         ..Default::default()
     }));
-    listener.listener_filters = vec![tls_inspector()];
-    listener.filter_chains.extend(chains.iter().map(|chain| terminating(chain, &mut refs)));
+    listener.listener_filters = vec![tls_inspector(plan)];
+    for chain in chains {
+        let mut chain = terminating(chain, &mut refs);
+        if chain.transport_socket_connect_timeout.is_none() {
+            chain.transport_socket_connect_timeout = handshake_timeout(plan);
+        }
+        listener.filter_chains.push(chain);
+    }
     for chain in chains.iter().filter(|chain| matches!(chain.handler, Handler::Tcp { .. })) {
         refs.standby.push((ResourceType::Route, chain.routes.encoded(route::encode)));
     }

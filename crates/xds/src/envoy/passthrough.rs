@@ -81,7 +81,7 @@ pub(super) fn listener(
     (listener.filter_chains, listener.filter_chain_matcher) =
         (chains, Some(Matcher { matcher_type, on_no_match }));
     listener.use_original_dst = boolean(true);
-    add_inspectors(&mut listener, &unmatched.allowed);
+    add_inspectors(&mut listener, plan, &unmatched.allowed);
     listener
 }
 
@@ -187,7 +187,7 @@ fn http_chain(port: Option<u16>, allowed: &[Allowed]) -> pb::FilterChain {
 }
 
 /// Inspects only the ports that need it, because the inspectors also see the traffic to services.
-fn add_inspectors(listener: &mut pb::Listener, allowed: &[Allowed]) {
+fn add_inspectors(listener: &mut pb::Listener, plan: &ListenerPlan, allowed: &[Allowed]) {
     use pb::listener_filter_chain_match_predicate::{MatchSet, Rule};
     let rule = |rule| pb::ListenerFilterChainMatchPredicate { rule: Some(rule) };
     let any_of = |ports: Vec<u16>| {
@@ -220,7 +220,7 @@ fn add_inspectors(listener: &mut pb::Listener, allowed: &[Allowed]) {
         filter_disabled: filter_disabled.clone(),
     };
     listener.listener_filters =
-        vec![pb::ListenerFilter { filter_disabled, ..tls_inspector() }, http];
+        vec![pb::ListenerFilter { filter_disabled, ..tls_inspector(plan) }, http];
     listener.listener_filters_timeout = seconds(INSPECTION_TIMEOUT_SECS);
     listener.continue_on_listener_filters_timeout = true;
 }

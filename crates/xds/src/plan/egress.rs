@@ -304,7 +304,12 @@ impl Egress<'_> {
         }
 
         let handler = Handler::Sni(passthrough.into_iter().collect(), chains);
-        plan.listeners.push(Shared::new(ListenerPlan::new(Direction::Inbound, address, handler)));
+        plan.listeners.push(Shared::new(ListenerPlan::new(
+            proxy,
+            Direction::Inbound,
+            address,
+            handler,
+        )));
         plan.skip_unwritable_health_logs(world, proxy);
         plan
     }

@@ -215,7 +215,7 @@ impl Sidecar<'_> {
             connection_limit: plan.connection_limit,
             mtls,
             accepts_plaintext,
-            ..ListenerPlan::new(Direction::Inbound, inbound.address, handler)
+            ..ListenerPlan::new(self.proxy, Direction::Inbound, inbound.address, handler)
         }
     }
 }

@@ -77,7 +77,12 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
     let clusters =
         routes.iter().map(|Entry { route, .. }| (route.sni.clone(), route.fallback.clone()));
     let handler = Handler::Sni(clusters.collect(), Vec::new());
-    plan.listeners.push(Shared::new(ListenerPlan::new(Direction::Inbound, address, handler)));
+    plan.listeners.push(Shared::new(ListenerPlan::new(
+        proxy,
+        Direction::Inbound,
+        address,
+        handler,
+    )));
     plan
 }
 

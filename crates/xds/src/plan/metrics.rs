@@ -195,7 +195,8 @@ impl Sidecar<'_> {
             routes,
             ..RouteTable::default()
         }));
-        let mut listener = ListenerPlan::new(Direction::Inbound, address, Handler::Probes(name));
+        let mut listener =
+            ListenerPlan::new(self.proxy, Direction::Inbound, address, Handler::Probes(name));
         listener.is_monitoring = true;
         self.plan.listeners.push(Shared::new(listener));
     }

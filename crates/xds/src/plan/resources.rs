@@ -40,6 +40,8 @@ pub(crate) struct ListenerPlan {
     pub(crate) is_monitoring: bool,
     /// Whether it only gets connections from a [`Handler::Redirected`], and binds no port.
     pub(crate) is_virtual: bool,
+    /// See [`Proxy::sheds_load`].
+    pub(crate) sheds_load: bool,
     /// Whether a producer policy has set its timeouts.
     pub(crate) has_producer_timeouts: bool,
     /// For an outbound, the sorted hashes of the external services that the sidecar connects to itself.
@@ -57,18 +59,23 @@ impl ListenerPlan {
     }
 
     /// Returns a plaintext listener.
-    pub(super) fn new(direction: Direction, address: Address, handler: Handler) -> Self {
-        let (service, mtls) = (None, None);
+    pub(super) fn new(
+        proxy: &Proxy,
+        direction: Direction,
+        address: Address,
+        handler: Handler,
+    ) -> Self {
         Self {
             direction,
             address,
-            service,
-            mtls,
+            service: None,
+            mtls: None,
             accepts_plaintext: true,
             tls: None,
             connection_limit: None,
             is_monitoring: false,
             is_virtual: false,
+            sheds_load: proxy.sheds_load,
             has_producer_timeouts: false,
             external_servers: Vec::new(),
             handler,

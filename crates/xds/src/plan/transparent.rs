@@ -113,7 +113,7 @@ impl<'a> Sidecar<'a> {
             direction == Direction::Outbound && (passthrough.is_ok() || !allowed.is_empty());
         let closed = if is_open { self.mesh.cluster_ips.clone() } else { Arc::default() };
         let handler = Handler::Redirected(Unmatched { closed, allowed, others: passthrough });
-        let listener = ListenerPlan::new(direction, address, handler);
+        let listener = ListenerPlan::new(self.proxy, direction, address, handler);
         self.plan.listeners.push(self.world.cache().listeners.intern(&listener));
     }
 
@@ -244,6 +244,7 @@ impl<'a> Sidecar<'a> {
                 service: Some(service.clone()),
                 is_virtual: true,
                 ..ListenerPlan::new(
+                    self.proxy,
                     Direction::Outbound,
                     address,
                     Handler::Direct(route.filter.clone()),

@@ -1,6 +1,8 @@
 //! What roles, zones and policies cannot do to others.
 
+use std::cell::RefCell;
 use std::fs::Permissions;
+use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -32,6 +34,9 @@ spec:
   default:
     appendModifications: [{cluster: {operation: Patch, value: 'perConnectionBufferLimitBytes: 65001'}}]
 ";
+
+/// Fits in the usual limit of 1,024 open files.
+const FLOOD_CONNECTIONS: usize = 900;
 
 const WAIT: &str = "--yes --wait --timeout 100s";
 
@@ -979,6 +984,73 @@ async fn ingress_survives_more_connections_than_it_has_files() -> Result<()> {
     })
     .await?;
     assert_eq!(lab.child_pids("ingress-east")?, envoy);
+    lab.finish()
+}
+
+/// Returns a zone in which `web` and `api` call each other, and the proxy of `api` has these settings.
+async fn lab_for_flood(settings: Settings) -> Result<Lab> {
+    let topology = Topology::new()
+        .zone("east", 1)
+        .manifests(&[MTLS_MESH, ALLOW_ALL])
+        .workload("east", Workload::new("web").upstream("api"))
+        .workload("east", Workload::new("api").upstream("web"))
+        .configure("api-dp", settings);
+    let lab = Lab::loopback(topology).await?;
+    wait_for_routes(&lab, &[("web", "api"), ("api", "web")]).await?;
+    Ok(lab)
+}
+
+/// Stalls handshakes with `api` until its agent logs `warning`, and checks that only its inbound suffers meanwhile.
+async fn flood_api(lab: &Lab, warning: &str) -> Result<()> {
+    /// Makes a server allocate what it needs for TLS.
+    const START_OF_HANDSHAKE: &[u8] = &[0x16, 3, 1, 2, 0, 1];
+
+    let envoy = lab.child_pids("api-dp")?;
+    let inbound = lab.endpoint("web", "api", port::INBOUND)?;
+    let outbound = lab.upstream("api", "web")?;
+
+    let connections = RefCell::new(Vec::<TcpStream>::new());
+    eventually("the agent warns of rejected connections", || async {
+        let is_open = |connection: &TcpStream| {
+            connection.try_read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+        };
+        connections.borrow_mut().retain(is_open);
+
+        while connections.borrow().len() < FLOOD_CONNECTIONS {
+            let mut connection = inbound.connect().await?;
+            // A rejected connection may be closed already.
+            drop(connection.write_all(START_OF_HANDSHAKE).await);
+            connections.borrow_mut().push(connection);
+        }
+
+        let response = outbound.get("/").await.expect("an outbound call fails");
+        assert_eq!(response.status, 200);
+        ensure!(lab.log("api-dp")?.contains(warning));
+        Ok(())
+    })
+    .await?;
+
+    // The client closes none of them.
+    for mut connection in connections.take() {
+        drop(connection.read_u8().await);
+    }
+    wait_status(lab, "api", 200).await?;
+    assert_eq!(lab.child_pids("api-dp")?, envoy);
+    Ok(())
+}
+
+#[tokio::test]
+async fn sidecar_sheds_the_connections_that_it_has_no_files_for() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let lab = lab_for_flood(with_few_files(dir.path())?).await?;
+    flood_api(&lab, "short of open files").await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn sidecar_sheds_the_connections_that_it_has_no_memory_for() -> Result<()> {
+    let lab = lab_for_flood(Settings::new().flag("--memory-limit", "32MiB")).await?;
+    flood_api(&lab, "short of memory").await?;
     lab.finish()
 }
 
