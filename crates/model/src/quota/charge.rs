@@ -40,6 +40,9 @@ const LABEL_MAP_BYTES: u64 = 512;
 /// A subset of `*` is one of every service.
 const WILDCARD_SUBSET_WEIGHT: usize = 32;
 
+/// A namespace's route can select any subset of another's service, and each is a cluster in the ingresses of all meshes.
+const NAMESPACE_SUBSET_WEIGHT: usize = 8;
+
 /// What an identity, a trust or a collector counts as among the policies. Each change of one copies all.
 const MESH_SETTING_BYTES: u64 = 8 << 10;
 
@@ -215,8 +218,16 @@ fn common_items(resource: &Resource) -> Vec<Item> {
         for tags in policy.omitted_hosts() {
             items.push(Item::distinct(Metric::OmittedHosts, (mesh, tags)));
         }
+
+        let is_from_namespace = tenant_namespace(&resource.key, &resource.labels).is_some();
         for subset in policy.subsets() {
-            let weight = if *subset.service == *ANY_SERVICE { WILDCARD_SUBSET_WEIGHT } else { 1 };
+            let weight = if *subset.service == *ANY_SERVICE {
+                WILDCARD_SUBSET_WEIGHT
+            } else if is_from_namespace {
+                NAMESPACE_SUBSET_WEIGHT
+            } else {
+                1
+            };
             for part in 0..weight {
                 items.push(Item::distinct(Metric::Subsets, (mesh, subset, part)));
             }

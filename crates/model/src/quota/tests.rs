@@ -132,6 +132,27 @@ fn credential_for_one_mesh_cannot_spend_a_namespace_of_another() {
 }
 
 #[test]
+fn subset_in_a_route_of_a_namespace_counts_eight_times() {
+    let route = |version: &str| {
+        let backend =
+            json!({"kind": "MeshServiceSubset", "name": "api", "tags": {"version": version}});
+        let rule = json!({"default": {"backendRefs": [backend]}});
+        let to = json!({"targetRef": {"kind": "MeshService", "name": "api"}, "rules": [rule]});
+        Resource {
+            key: Key::new(Kind::MeshTCPRoute, "default", version),
+            spec: Spec::Json(json!({"to": [to]}).to_string().into()),
+            ..policy(Some("shop"), 0)
+        }
+    };
+
+    let quotas = quotas("namespace.subsets=15");
+    let mut ledger = Ledger::default();
+    ledger.charge(&quotas, NAMESPACE, None, &route("v1")).unwrap();
+    let error = ledger.charge(&quotas, NAMESPACE, None, &route("v2")).unwrap_err().to_string();
+    assert!(error.contains("--quota namespace/shop.subsets"), "{error}");
+}
+
+#[test]
 fn one_service_cannot_add_subsets_without_limit() {
     let quotas = quotas("service.subsets=5");
     let mut ledger = Ledger::default();
