@@ -10,7 +10,6 @@ use reqwest::{Client, Response, StatusCode, Url};
 use serde::Deserialize;
 
 use crate::call::{self, CallError};
-use crate::overload::Rejections;
 
 /// Envoy serves admin requests on its main thread, which a large update can block for a second or
 /// two.
@@ -25,7 +24,7 @@ const INBOUND_CONNECTION_STATS: &str =
     "/stats?format=json&usedonly&filter=^http\\..*\\.downstream_cx_ssl_active$";
 const UPSTREAM_CONNECTION_STATS: &str = "/stats?type=Gauges&usedonly&filter=\\.upstream_cx_active$";
 const REJECTION_STATS: &str = "/stats?format=json&type=Counters&usedonly\
-    &filter=^listener\\..*\\.downstream_(cx_overload_reject|global_cx_overflow)$";
+    &filter=^listener\\..*\\.downstream_global_cx_overflow$";
 /// Enough for 100,000 clusters.
 const MAX_CLUSTER_STATS_BYTES: usize = 32 << 20;
 /// Envoy accepts 60 KiB of request headers.
@@ -124,17 +123,9 @@ impl Admin {
         Ok(self.stats(INBOUND_CONNECTION_STATS).await?.stats.iter().any(|stat| stat.value > 0))
     }
 
-    /// Returns how many connections the overload manager has rejected.
-    pub(crate) async fn rejected_connections(&self) -> Result<Rejections, AdminError> {
-        let mut rejections = Rejections::default();
-        for Stat { name, value } in self.stats(REJECTION_STATS).await?.stats {
-            if name.ends_with("overload_reject") {
-                rejections.for_memory += value;
-            } else {
-                rejections.for_files += value;
-            }
-        }
-        Ok(rejections)
+    /// Returns how many connections the current listeners have rejected beyond the limit.
+    pub(crate) async fn rejected_connections(&self) -> Result<u64, AdminError> {
+        Ok(self.stats(REJECTION_STATS).await?.stats.iter().map(|stat| stat.value).sum())
     }
 
     /// Returns the number of open upstream connections, by the stat name of their clusters.

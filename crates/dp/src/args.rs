@@ -71,6 +71,13 @@ pub struct RunArgs {
     /// By default, an inbound receives traffic only while its application's port is listening.
     #[arg(long, env = "HIGUMA_NO_HEALTH_CHECKS", hide_short_help = true)]
     pub no_health_checks: bool,
+    /// Inbound connections that Envoy accepts at a time
+    ///
+    /// Defaults to a third of the limit of open files, or if that is less, to one for each 160 KiB of
+    /// the memory limit that this process's cgroup has at the start.
+    #[arg(long, env = "HIGUMA_MAX_INBOUND_CONNECTIONS", value_name = "N", hide_short_help = true)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    pub max_inbound_connections: Option<u32>,
     /// File with the token that authenticates this proxy
     ///
     /// Create it with `higuma generate dataplane-token`. Reloaded when it changes.
@@ -156,14 +163,6 @@ pub struct ProxyArgs {
     #[arg(long, env = "HIGUMA_CONCURRENCY", value_name = "N", default_value_t = 2,
         value_parser = clap::value_parser!(u32).range(1..=256), hide_short_help = true)]
     pub concurrency: u32,
-
-    /// Memory that the agent and Envoy may use, such as 256MiB
-    ///
-    /// Envoy rejects new inbound connections while its heap exceeds 70% of it. Defaults to the limit
-    /// that this process's cgroup has at the start, or else the host's memory.
-    #[arg(long, env = "HIGUMA_MEMORY_LIMIT", value_name = "SIZE",
-        value_parser = crate::overload::parse_memory_limit, hide_short_help = true)]
-    pub memory_limit: Option<u64>,
 
     /// Drain time on shutdown and listener changes
     #[arg(long, env = "HIGUMA_DRAIN_TIME", value_name = "DURATION", default_value = "5s",
@@ -285,7 +284,7 @@ mod tests {
             Case { flag: ["--drain-time", "0.5s"], expected: "whole seconds" },
             Case { flag: ["--drain-time", "90m"], expected: "from 0s to 1h" },
             Case { flag: ["--concurrency", "0"], expected: "0 is not in 1..=256" },
-            Case { flag: ["--memory-limit", "256"], expected: "at least 32MiB" },
+            Case { flag: ["--max-inbound-connections", "0"], expected: "0 is not in 1.." },
             Case { flag: ["--admin", "localhost"], expected: "invalid socket address" },
             Case { flag: ["--envoy-log-level", "loud"], expected: "possible values: trace" },
         ];

@@ -54,9 +54,9 @@ pub struct Request {
     /// The agent's name server for Envoy, unless the host allows local addresses.
     #[serde(skip)]
     pub resolver: Option<SocketAddr>,
-    /// The bytes that the agent and Envoy may use, if known.
+    /// How many inbound connections Envoy accepts, if that is limited.
     #[serde(skip)]
-    pub memory_limit: Option<u64>,
+    pub max_connections: Option<u64>,
 }
 
 /// The agent and Envoy versions.
@@ -99,7 +99,7 @@ impl Request {
             metrics: None,
             capabilities: Capabilities::ALL,
             resolver: None,
-            memory_limit: None,
+            max_connections: None,
             version: Versions {
                 higuma_dp: DpVersion { version: env!("CARGO_PKG_VERSION") },
                 envoy,

@@ -98,8 +98,14 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
     }
     let dns_port = transparent.map(|_| args.dns_port);
     let outbounds = args.bind_outbounds.then(BoundOutbounds::bind).transpose()?;
-    let (health_checks, kubelet) = (!args.no_health_checks, args.kubelet);
-    let sidecar = Sidecar { outbounds, health_checks, reserved_port, dns_port, kubelet };
+    let sidecar = Sidecar {
+        outbounds,
+        health_checks: !args.no_health_checks,
+        reserved_port,
+        dns_port,
+        max_inbound_connections: args.max_inbound_connections,
+        kubelet: args.kubelet,
+    };
     run_proxy(document, args.proxy, Launcher::current_exe(), sidecar).await
 }
 

@@ -61,6 +61,8 @@ pub struct Sidecar {
     pub reserved_port: Option<ReservedPort>,
     /// The port of the DNS proxy. Set for a transparent proxy.
     pub dns_port: Option<u16>,
+    /// Overrides the limit that memory and open files allow.
+    pub max_inbound_connections: Option<u32>,
     pub kubelet: KubeletArgs,
 }
 
@@ -307,7 +309,8 @@ impl Proxy {
         self.metrics.up.set(1);
         tracing::info!(pid = envoy.id(), admin = %self.agent.admin, "Envoy started");
         let probe = (envoy.admin().clone(), envoy.is_dynamic());
-        let rejections = overload::report(envoy.admin().clone());
+        let rejections =
+            overload::report(envoy.admin().clone(), self.metrics.rejected_connections.clone());
         let replicas = replicas::discover(&self.settings.control_plane, &self.document);
         let limiter = self
             .agent
@@ -355,7 +358,11 @@ impl Proxy {
         request.metrics = self.metrics_addr;
         request.capabilities = self.args.capabilities;
         request.resolver = self.resolver;
-        request.memory_limit = self.args.memory_limit.or_else(overload::detect_memory_limit);
+        request.max_connections = match (self.document.kind, self.sidecar.max_inbound_connections) {
+            (Kind::Dataplane, Some(count)) => Some(count.into()),
+            (Kind::Dataplane, None) => overload::sidecar_limit(),
+            _ => overload::shared_proxy_limit(),
+        };
         request
     }
 

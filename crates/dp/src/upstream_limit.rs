@@ -49,14 +49,9 @@ impl FileLimit {
         getrlimit(Resource::Nofile).maximum.map(Self)
     }
 
-    /// Returns how many connections an ingress or an egress accepts.
+    /// Returns how many inbound connections a proxy accepts. Each can need a second file.
     pub(crate) fn downstream_connections(self) -> u64 {
         self.0 / 3
-    }
-
-    /// Returns how many inbound connections a sidecar accepts. Each can need a second file, for the application.
-    pub(crate) fn sidecar_connections(self) -> u64 {
-        self.0 / 2
     }
 
     /// Returns the files for health checks, and for the connections that open between two polls.

@@ -45,6 +45,8 @@ pub struct PlanState {
     pub(crate) external_services: Box<[PermittedServers]>,
     /// See [`ProxyPlan::completed_versions`].
     pub(crate) completed_versions: Option<Versions>,
+    /// Whether an egress skips external services until Envoy has dropped deleted ones.
+    pub awaits_removals: bool,
     /// Whether the configuration has problems that an endpoint change may resolve, or endpoints that are charged.
     needs_replan: bool,
     has_direct_access: bool,
@@ -62,6 +64,12 @@ impl PlanState {
 
     pub fn outbound_count(&self) -> usize {
         self.outbounds.len()
+    }
+
+    /// Returns whether `next` has an outbound at a new address.
+    pub fn lacks_outbounds_of(&self, next: &Self) -> bool {
+        let addresses = BTreeSet::from_iter(self.outbounds.iter().map(|it| it.listener.address));
+        next.outbounds.iter().any(|bound| !addresses.contains(&bound.listener.address))
     }
 
     /// Returns how much the producer policies of the listeners that `next` lacks take while those drain, as a number
@@ -105,6 +113,7 @@ impl Dependencies {
             rejected: plan.rejected.clone(),
             external_services: plan.external_services.as_slice().into(),
             completed_versions: plan.completed_versions,
+            awaits_removals: plan.awaits_removals,
             exceeds_quota: plan.exceeds_quota,
             has_direct_access: !plan.direct_access.is_empty(),
             // The endpoints of the service that lost an SNI must not replace those of its holder.

@@ -68,7 +68,7 @@ pub struct ServiceMoves {
 
 impl ServiceMoves {
     /// Takes in the latest `whole` plan, a later `deferred` one and Envoy's responses, whenever one of them changes.
-    /// Returns whether the egress must be configured again, to take a last step.
+    /// Returns whether the egress must be configured again, to take a last step or because Envoy has made room.
     pub fn update(
         &mut self,
         whole: &PlanState,
@@ -82,7 +82,10 @@ impl ServiceMoves {
             self.applied = Some(whole.completed_versions.unwrap_or(acked));
         }
 
+        let known = self.by_cluster.len();
         self.by_cluster.retain(|name, _| session.knows_cluster(name));
+        let has_room = self.by_cluster.len() < known && deferred.unwrap_or(whole).awaits_removals;
+
         let plans = [whole].into_iter().chain(deferred);
         for planned in plans.flat_map(|plan| &plan.external_services) {
             let name = &planned.cluster.name;
@@ -99,7 +102,13 @@ impl ServiceMoves {
             live.latest = planned.clone();
             has_moved |= planned.is_restricted && live.previous.is_empty();
         }
-        has_moved
+        has_moved || has_room
+    }
+
+    /// Returns the latest servers of each cluster that Envoy has or is getting. A deleted one stays until the filter
+    /// chains that use it have drained.
+    pub(crate) fn loaded(&self) -> impl Iterator<Item = &PermittedServers> {
+        self.by_cluster.values().map(|live| &live.latest)
     }
 
     /// Returns the latest versions for which all steps are done.

@@ -34,7 +34,7 @@ pub struct Proxy {
     pub node_address: Option<IpAddr>,
     /// For an ingress or an egress, the connections that its limit of open files allows.
     pub max_connections: Option<u32>,
-    /// Whether Envoy's overload manager sheds connections near a limit of memory or open files.
+    /// Whether Envoy's overload manager limits its inbound connections.
     pub sheds_load: bool,
     pub enforcement: Enforcement,
     pub patches: PatchStatus,

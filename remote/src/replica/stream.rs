@@ -294,7 +294,7 @@ impl ProxyStream {
                         self.inbound.charge_unstored(&self.verified)?;
                     }
                     self.renew()?;
-                    if self.proxy.rejected.retry(&self.session) {
+                    if self.proxy.rejected.retry(&self.session) || self.plan.awaits_removals {
                         self.mailbox.plan();
                     }
                     if !self.session.is_current() {

@@ -8,9 +8,7 @@ use higuma_api::enforcement::SHEDS_LOAD_KEY;
 use serde_json::{Value, json};
 
 use super::Request;
-use crate::AdminAddress;
-use crate::overload::{self, Limits};
-use crate::upstream_limit::FileLimit;
+use crate::{AdminAddress, overload};
 
 /// Envoy's reconnect back-off also paces the agent's attempts to reach the zone. The zone's grace
 /// period after a restart relies on the maximum.
@@ -56,7 +54,7 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
         );
         metadata.extend(request.metrics.map(|addr| ("higuma.metrics".to_owned(), json!(addr))));
     }
-    shed_load(config, request);
+    limit_connections(config, request);
     let Some(services) = config.pointer_mut("/dynamicResources/adsConfig/grpcServices") else {
         return;
     };
@@ -83,20 +81,15 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
 }
 
 /// Makes Envoy reject the inbound connections that it has no memory or files for, because it would crash.
-fn shed_load(config: &mut Value, request: &Request) {
-    let is_sidecar = request.dataplane.is_some();
-    let inbound_connections = FileLimit::inherited().map(|files| {
-        if is_sidecar { files.sidecar_connections() } else { files.downstream_connections() }
-    });
-
-    let limits = Limits { memory_bytes: request.memory_limit, inbound_connections };
-    config["overloadManager"] = overload::manager(limits);
+fn limit_connections(config: &mut Value, request: &Request) {
+    let Some(connections) = request.max_connections else { return };
+    config["overloadManager"] = overload::manager(connections);
     config["admin"]["ignoreGlobalConnLimit"] = true.into();
 
     let Some(Value::Object(metadata)) = config.pointer_mut("/node/metadata") else { return };
     metadata.insert(SHEDS_LOAD_KEY.to_owned(), json!("true"));
-    if !is_sidecar && let Some(count) = inbound_connections {
-        metadata.insert("higuma.max-connections".to_owned(), count.to_string().into());
+    if request.dataplane.is_none() {
+        metadata.insert("higuma.max-connections".to_owned(), connections.to_string().into());
     }
 }
 

@@ -10,6 +10,7 @@ pub(super) struct ProxyMetrics {
     /// 1 while Envoy is ready.
     pub(super) ready: Gauge,
     pub(super) bootstrap_requests: Counter,
+    pub(super) rejected_connections: Counter,
 }
 
 impl ProxyMetrics {
@@ -18,6 +19,7 @@ impl ProxyMetrics {
             up: Gauge::default(),
             ready: Gauge::default(),
             bootstrap_requests: Counter::default(),
+            rejected_connections: Counter::default(),
         };
         metrics.register(|registry| {
             let registry = registry.sub_registry_with_prefix("higuma_dp");
@@ -25,6 +27,8 @@ impl ProxyMetrics {
             registry.register("envoy_ready", "Whether Envoy is ready", this.ready.clone());
             let help = "Bootstrap requests, including failed ones";
             registry.register("bootstrap_requests", help, this.bootstrap_requests.clone());
+            let help = "Inbound connections that Envoy rejected beyond its limit";
+            registry.register("rejected_connections", help, this.rejected_connections.clone());
         });
         this
     }

@@ -168,7 +168,6 @@ fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> p
     // A flood of the inbounds must not stop the application's own calls.
     if plan.sheds_load && plan.direction == Direction::Outbound {
         listener.bypass_overload_manager = true;
-        listener.ignore_global_conn_limit = true;
     }
 
     // The handshake is inspected in STRICT mode too, because changing a listener filter closes all

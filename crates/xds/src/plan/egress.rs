@@ -163,6 +163,42 @@ struct ChainSize {
     bytes: u64,
 }
 
+/// The estimated memory of the external clusters in Envoy, including deleted ones that are still draining.
+#[derive(Default)]
+struct LoadedBytes {
+    by_cluster: BTreeMap<Arc<str>, u64>,
+    /// With what the plan has added so far.
+    by_mesh: BTreeMap<Arc<str>, u64>,
+}
+
+impl LoadedBytes {
+    fn of(proxy: &Proxy) -> Self {
+        let mut loaded = Self::default();
+        for PermittedServers { cluster, access, .. } in proxy.moves.loaded() {
+            let Some(mesh) = &cluster.mesh else { continue };
+            let bytes = external_bytes(cluster, access);
+            loaded.by_cluster.insert(cluster.name.clone(), bytes);
+            *loaded.by_mesh.entry(mesh.clone()).or_default() += bytes;
+        }
+        loaded
+    }
+
+    /// Sets the size of a cluster, and returns whether its mesh has room for that. One that Envoy already has can use
+    /// twice the `limit`, so that it is not displaced by clusters that other owners' routes add and remove.
+    fn try_resize(&mut self, mesh: &Arc<str>, cluster: &str, bytes: u64, limit: u64) -> bool {
+        let previous = self.by_cluster.get(cluster).copied();
+        let growth = bytes.saturating_sub(previous.unwrap_or(0));
+        let limit = if previous.is_some() { limit.saturating_mul(2) } else { limit };
+
+        let used = self.by_mesh.entry(mesh.clone()).or_default();
+        if growth > 0 && *used + growth > limit {
+            return false;
+        }
+        *used += growth;
+        true
+    }
+}
+
 /// The state of an egress's plan while the meshes are added.
 struct Egress<'a> {
     world: &'a World,
@@ -177,6 +213,7 @@ struct Egress<'a> {
     bytes_by_mesh: BTreeMap<Arc<str>, u64>,
     /// The same for their health checks, which must not displace a service.
     check_bytes_by_mesh: BTreeMap<Arc<str>, u64>,
+    loaded: LoadedBytes,
     listener_shares: BTreeMap<Arc<str>, ListenerShare>,
 }
 
@@ -198,6 +235,7 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
         spellings: BTreeMap::new(),
         bytes_by_mesh: BTreeMap::new(),
         check_bytes_by_mesh: BTreeMap::new(),
+        loaded: LoadedBytes::of(proxy),
         listener_shares: BTreeMap::new(),
     };
     for (name, mesh) in world.meshes().filter(|(_, mesh)| mesh.mtls.takes_tls) {
@@ -475,6 +513,23 @@ impl Egress<'_> {
         false
     }
 
+    /// Returns false, and reports `resource`, if a cluster of `bytes` must wait until Envoy has dropped others.
+    fn load(&mut self, mesh: &Arc<str>, resource: &Key, cluster: &str, bytes: u64) -> bool {
+        let limit = self.limit(mesh);
+        if self.loaded.try_resize(mesh, cluster, bytes, limit) {
+            return true;
+        }
+
+        let message = format!(
+            "is skipped at the egress until the deleted external services of mesh {mesh} have drained, because \
+             together they would take more than {limit} bytes: wait, or else {}",
+            quota_remedy(QuotaScope::Mesh, mesh, Metric::ProxyMemory)
+        );
+        self.plan.report(Problem::skipped(resource, message));
+        self.plan.awaits_removals = true;
+        false
+    }
+
     /// Leaves a TCP service to the RBAC filter alone, if its mesh has too many checks at handshakes.
     fn limit_handshake_check(&mut self, mtls: &mut Authorization, service: &Key) {
         let share = self.listener_shares.entry(mtls.mesh.clone()).or_default();
@@ -553,7 +608,10 @@ impl Egress<'_> {
                 report,
             )
         };
-        if !self.charge(mesh_name, &first.key, external_bytes(&cluster, first.access.get(mesh))) {
+        let cluster_bytes = external_bytes(&cluster, first.access.get(mesh));
+        if !self.charge(mesh_name, &first.key, cluster_bytes)
+            || !self.load(mesh_name, &first.key, &name, cluster_bytes)
+        {
             return;
         }
 

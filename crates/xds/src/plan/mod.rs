@@ -108,6 +108,8 @@ pub(crate) struct ProxyPlan {
     pub(crate) external_services: Vec<PermittedServers>,
     /// While one of those [moves](crate::moves), the earlier versions that this plan puts fully into effect.
     pub(crate) completed_versions: Option<Versions>,
+    /// Whether an egress skips external services until Envoy has dropped deleted ones.
+    pub(crate) awaits_removals: bool,
 }
 
 /// The plans that a zone's proxies share.

@@ -83,6 +83,7 @@ pub struct Session {
     acked: Option<Versions>,
     last_nonce: u64,
     drained_outbounds: usize,
+    removed_outbounds: usize,
     started_health_checks: bool,
     /// What each owner has changed since the last whole configuration.
     partial_changes: BTreeMap<Arc<str>, usize>,
@@ -200,6 +201,24 @@ impl Session {
     /// Returns how many outbound listeners the responses have replaced or removed since the last call.
     pub fn take_drained_outbounds(&mut self) -> usize {
         std::mem::take(&mut self.drained_outbounds)
+    }
+
+    /// Returns how many outbound listeners the responses have removed since the last call.
+    pub fn take_removed_outbounds(&mut self) -> usize {
+        std::mem::take(&mut self.removed_outbounds)
+    }
+
+    /// Returns how many outbound listeners the client has or is loading that are no longer desired. Removals come last,
+    /// so these accumulate while newer configurations arrive faster than the client loads them.
+    pub fn obsolete_outbounds(&self) -> usize {
+        let listeners = self.subscription(ResourceType::Listener);
+        let mut obsolete = BTreeSet::from_iter(listeners.stale());
+        for (name, _) in listeners.in_flight() {
+            if !listeners.table().is_desired(name) {
+                obsolete.insert(name.clone());
+            }
+        }
+        obsolete.iter().filter(|name| names::is_outbound_listener(name)).count()
     }
 
     /// Returns whether the responses since the last call have clusters that warm until their first health check.
@@ -392,6 +411,8 @@ impl Session {
                 names::is_outbound_listener(name) && self.subscription(kind).has(name)
             });
             self.drained_outbounds += drained.count();
+            self.removed_outbounds +=
+                removed.iter().filter(|name| names::is_outbound_listener(name)).count();
         }
 
         let response = self.response(kind, &upserts, &removed);

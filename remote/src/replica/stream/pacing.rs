@@ -1,7 +1,8 @@
 //! Limits how fast a proxy's configuration is replaced.
 //!
 //! Envoy keeps a replaced or removed listener for its whole drain time. An owner that changes its services or producer
-//! policies constantly could therefore multiply the memory of all its clients.
+//! policies constantly could therefore multiply the memory of all its clients. Changes are limited by a leaky bucket, and
+//! new outbounds also wait while Envoy still holds many removed ones, with their routes and clusters.
 //!
 //! A changed cluster warms until its first health check ends. An owner whose servers do not respond could therefore keep
 //! its clients from ever starting, or from confirming a version.
@@ -9,6 +10,7 @@
 //! The listeners of an ingress, an egress or a starting sidecar wait for all their clusters. An owner that adds clusters
 //! faster than Envoy loads them could therefore keep them waiting, so these proxies get one configuration at a time.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use higuma_model::Key;
@@ -24,6 +26,10 @@ const WINDOW: Duration = Duration::from_secs(15);
 const EXTRA_LISTENERS: usize = 128;
 /// How long a configuration waits for the previous one to warm. A producer's health check takes at most a third of this.
 const WARMING_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long new outbounds wait for Envoy to get to the removal of earlier ones.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Removed outbounds may be one in this many of a proxy's, and [`EXTRA_LISTENERS`] more, before new ones wait.
+const OUTBOUNDS_PER_REMOVAL: usize = 8;
 /// How long a configuration waits for Envoy to load the previous one.
 const LOADING_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -38,7 +44,18 @@ impl ProxyStream {
         }
 
         let has_changed = self.record_own_changes(view, next);
-        !has_changed && !self.pacer.delay().is_zero()
+        let must_wait = !self.pacer.delay().is_zero()
+            || !self.removal_delay().is_zero() && self.plan.lacks_outbounds_of(next);
+        if has_changed || !must_wait {
+            self.pacer.record_configuration();
+            return false;
+        }
+        true
+    }
+
+    /// Returns how long new outbounds must wait.
+    fn removal_delay(&self) -> Duration {
+        self.pacer.removal_delay(self.session.obsolete_outbounds(), self.plan.outbound_count())
     }
 
     fn awaits_loading(&self) -> bool {
@@ -59,6 +76,7 @@ impl ProxyStream {
     /// Delays the next configuration for what the latest responses make Envoy do.
     pub(super) fn pace_after_response(&mut self) {
         self.pacer.record(self.session.take_drained_outbounds(), self.plan.outbound_count());
+        self.pacer.record_removals(self.session.take_removed_outbounds());
         if self.session.take_started_health_checks() && self.session.is_warming() {
             self.pacer.start_warming();
         }
@@ -87,7 +105,7 @@ impl ProxyStream {
                 deadline.saturating_duration_since(Instant::now())
             }
             Some(_) => Duration::ZERO,
-            None => self.pacer.delay(),
+            None => self.pacer.delay().max(self.removal_delay()),
         })
     }
 }
@@ -96,11 +114,58 @@ pub(super) struct Pacer {
     warming_deadline: Option<Instant>,
     /// When the leaky bucket of drained listeners is empty.
     empty_at: Instant,
+    /// When the last whole configuration was sent.
+    configured_at: Instant,
+    /// The removals of about the last [`WINDOW`], oldest first.
+    removals: VecDeque<Removal>,
+}
+
+/// The outbound listeners that one response has removed.
+struct Removal {
+    listeners: usize,
+    drained_at: Instant,
 }
 
 impl Pacer {
     pub(super) fn new() -> Self {
-        Self { warming_deadline: None, empty_at: Instant::now() }
+        let now = Instant::now();
+        Self {
+            warming_deadline: None,
+            empty_at: now,
+            configured_at: now,
+            removals: VecDeque::new(),
+        }
+    }
+
+    fn record_configuration(&mut self) {
+        self.configured_at = Instant::now();
+    }
+
+    fn record_removals(&mut self, listeners: usize) {
+        let now = Instant::now();
+        self.removals.retain(|removal| removal.drained_at > now);
+        if listeners > 0 {
+            self.removals.push_back(Removal { listeners, drained_at: now + WINDOW });
+        }
+    }
+
+    /// Returns how long it takes until few removed listeners remain, in a proxy with `outbounds` that has yet to
+    /// remove `obsolete` ones.
+    fn removal_delay(&self, obsolete: usize, outbounds: usize) -> Duration {
+        let now = Instant::now();
+        let allowed = EXTRA_LISTENERS + outbounds / OUTBOUNDS_PER_REMOVAL;
+        if obsolete > allowed {
+            return (self.configured_at + REMOVAL_TIMEOUT).saturating_duration_since(now);
+        }
+
+        let mut remaining = obsolete;
+        for removal in self.removals.iter().rev() {
+            remaining += removal.listeners;
+            if remaining > allowed {
+                return removal.drained_at.saturating_duration_since(now);
+            }
+        }
+        Duration::ZERO
     }
 
     /// Records that `drained` listeners were replaced or removed in a proxy that now has `outbounds`.
@@ -151,5 +216,30 @@ mod tests {
 
         tokio::time::advance(WINDOW).await;
         assert_eq!(pacer.delay(), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_outbounds_wait_until_many_removed_ones_have_drained() {
+        let mut pacer = Pacer::new();
+        pacer.record_removals(200);
+        assert_eq!(pacer.removal_delay(0, 800), Duration::ZERO);
+
+        tokio::time::advance(WINDOW / 3).await;
+        pacer.record_removals(200);
+        assert_eq!(pacer.removal_delay(0, 800), WINDOW * 2 / 3);
+        assert_eq!(pacer.removal_delay(0, 0), WINDOW);
+
+        tokio::time::advance(WINDOW).await;
+        assert_eq!(pacer.removal_delay(0, 0), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_outbounds_wait_for_a_slow_proxy_until_a_timeout() {
+        let pacer = Pacer::new();
+        assert_eq!(pacer.removal_delay(EXTRA_LISTENERS, 0), Duration::ZERO);
+        assert_eq!(pacer.removal_delay(EXTRA_LISTENERS + 1, 0), REMOVAL_TIMEOUT);
+
+        tokio::time::advance(REMOVAL_TIMEOUT).await;
+        assert_eq!(pacer.removal_delay(EXTRA_LISTENERS + 1, 0), Duration::ZERO);
     }
 }

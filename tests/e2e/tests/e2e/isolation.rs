@@ -257,6 +257,36 @@ spec:
 }
 
 #[tokio::test]
+async fn deleted_services_count_until_the_egress_has_dropped_them() -> Result<()> {
+    // Each service takes more than half of the quota.
+    let service = |name: &str| {
+        let endpoints = (1..=10).map(|port| json!({"address": "192.0.2.1", "port": port}));
+        let spec = json!({
+            "match": {"port": 80, "protocol": "http"},
+            "endpoints": Value::from_iter(endpoints),
+            "tls": {"enabled": true, "verification": {"serverName": "example.com"}},
+        });
+        json!({"type": "MeshExternalService", "name": name, "spec": spec}).to_string()
+    };
+    let quota = Settings::new().flag("--quota", "mesh.proxy-memory=4MiB");
+    let lab = Lab::loopback(one_zone().egress("east").configure("remote", quota)).await?;
+    apply(&lab, &service("earlier"), WAIT).ok().await?;
+
+    lab.cli("delete meshexternalservice earlier --yes --wait").ok().await?;
+    apply(&lab, &service("later"), "--yes").ok().await?;
+
+    let admin = lab.envoy_admin("egress-east")?;
+    let clusters = eventually("the egress has the later service", || async {
+        let clusters = admin.get("/clusters").await?.body;
+        ensure!(clusters.contains("later"));
+        Ok(clusters)
+    })
+    .await?;
+    assert_omits(&clusters, "earlier");
+    lab.finish()
+}
+
+#[tokio::test]
 async fn service_cannot_exhaust_the_ingress() -> Result<()> {
     let quota = Settings::new().flag("--quota", "mesh.proxy-memory=2MiB");
     let topology = Topology::new()
@@ -1000,8 +1030,8 @@ async fn lab_for_flood(settings: Settings) -> Result<Lab> {
     Ok(lab)
 }
 
-/// Stalls handshakes with `api` until its agent logs `warning`, and checks that only its inbound suffers meanwhile.
-async fn flood_api(lab: &Lab, warning: &str) -> Result<()> {
+/// Stalls handshakes with `api` until its agent warns, and checks that only its inbound suffers meanwhile.
+async fn flood_api(lab: &Lab) -> Result<()> {
     /// Makes a server allocate what it needs for TLS.
     const START_OF_HANDSHAKE: &[u8] = &[0x16, 3, 1, 2, 0, 1];
 
@@ -1025,10 +1055,12 @@ async fn flood_api(lab: &Lab, warning: &str) -> Result<()> {
 
         let response = outbound.get("/").await.expect("an outbound call fails");
         assert_eq!(response.status, 200);
-        ensure!(lab.log("api-dp")?.contains(warning));
+        ensure!(lab.log("api-dp")?.contains("rejected inbound connections"));
         Ok(())
     })
     .await?;
+
+    assert!(lab.metrics("api").await?["higuma_dp_rejected_connections_total"] > 0.0);
 
     // The client closes none of them.
     for mut connection in connections.take() {
@@ -1043,14 +1075,14 @@ async fn flood_api(lab: &Lab, warning: &str) -> Result<()> {
 async fn sidecar_sheds_the_connections_that_it_has_no_files_for() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let lab = lab_for_flood(with_few_files(dir.path())?).await?;
-    flood_api(&lab, "short of open files").await?;
+    flood_api(&lab).await?;
     lab.finish()
 }
 
 #[tokio::test]
-async fn sidecar_sheds_the_connections_that_it_has_no_memory_for() -> Result<()> {
-    let lab = lab_for_flood(Settings::new().flag("--memory-limit", "32MiB")).await?;
-    flood_api(&lab, "short of memory").await?;
+async fn sidecar_accepts_no_more_connections_than_its_flag_allows() -> Result<()> {
+    let lab = lab_for_flood(Settings::new().flag("--max-inbound-connections", 100)).await?;
+    flood_api(&lab).await?;
     lab.finish()
 }
 
