@@ -25,6 +25,7 @@ use crate::bootstrap::{Progress, Request};
 use crate::envoy::{Binary, STOP_TIMEOUT, StartOptions};
 use crate::ports::{Ports, ReservedPort, listeners};
 use crate::settings::Settings;
+use crate::upstream_limit::FileLimit;
 use crate::{
     Admin, BoundOutbounds, Envoy, KubeletArgs, Launcher, ProxyArgs, ProxyDocument, health, scrape,
 };
@@ -358,10 +359,9 @@ impl Proxy {
         request.metrics = self.metrics_addr;
         request.capabilities = self.args.capabilities;
         request.resolver = self.resolver;
-        request.max_connections = match (self.document.kind, self.sidecar.max_inbound_connections) {
-            (Kind::Dataplane, Some(count)) => Some(count.into()),
-            (Kind::Dataplane, None) => overload::sidecar_limit(),
-            _ => overload::shared_proxy_limit(),
+        request.max_connections = match self.sidecar.max_inbound_connections {
+            Some(count) => Some(count.into()),
+            None => FileLimit::inherited().map(FileLimit::downstream_connections),
         };
         request
     }

@@ -11,13 +11,13 @@
 
 use std::convert::Infallible;
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use serde_json::{Value, json};
 
 use crate::Admin;
-use crate::upstream_limit::FileLimit;
 
 const CONNECTION_MONITOR: &str = "envoy.resource_monitors.global_downstream_max_connections";
 
@@ -27,22 +27,18 @@ const SATURATION_THRESHOLD: f64 = 0.9;
 /// Enough for a handshake with a distant peer.
 const MIN_TIMEOUT: &str = "2s";
 
-/// The share of a sidecar's memory limit for each inbound connection. A client can make Envoy hold about 120 KiB
-/// during a handshake, with an unfinished certificate. The rest is for the configuration and the agent.
+/// The share of the memory limit for each inbound connection. A client can make Envoy hold about 120 KiB, with an
+/// unfinished certificate or in the buffers of an ingress. The rest is for the configuration and the agent.
 const BYTES_PER_CONNECTION: u64 = 160 << 10;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_KERNEL_FILE_BYTES: u64 = 64 << 10;
 
-/// Returns how many connections an ingress or an egress accepts. The meshes' shares derive from the same limit.
-pub(crate) fn shared_proxy_limit() -> Option<u64> {
-    FileLimit::inherited().map(FileLimit::downstream_connections)
-}
-
-/// Returns how many inbound connections a sidecar accepts by default.
-pub(crate) fn sidecar_limit() -> Option<u64> {
-    let for_memory = memory_limit_under(Path::new("/")).map(|bytes| bytes / BYTES_PER_CONNECTION);
-    [shared_proxy_limit(), for_memory].into_iter().flatten().min()
+/// Returns how many inbound connections fit in the memory limit that this process had at its start, if any.
+pub(crate) fn connections_in_memory() -> Option<u64> {
+    static MEMORY_LIMIT: LazyLock<Option<u64>> =
+        LazyLock::new(|| memory_limit_under(Path::new("/")));
+    MEMORY_LIMIT.map(|bytes| bytes / BYTES_PER_CONNECTION)
 }
 
 /// Returns the `overloadManager` field of Envoy's bootstrap.

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::relay::wire::{CLUSTER, LISTENER, Response, TypedResource};
-use crate::{Admin, AdminError, lock};
+use crate::{Admin, AdminError, lock, overload};
 
 /// Precedes the number of a part in its nonce.
 pub(crate) const PART_SEPARATOR: &str = "-part-";
@@ -39,49 +39,62 @@ pub(crate) enum SharedProxy {
     Egress,
 }
 
-/// Envoy's limit of open files.
+/// Envoy's limit of open files, and the connections that its memory limit allows.
 #[derive(Clone, Copy)]
-pub(crate) struct FileLimit(u64);
+pub(crate) struct FileLimit {
+    files: u64,
+    connections_in_memory: Option<u64>,
+}
 
 impl FileLimit {
     /// Returns the limit that Envoy inherits, if there is one.
     pub(crate) fn inherited() -> Option<Self> {
-        getrlimit(Resource::Nofile).maximum.map(Self)
+        let files = getrlimit(Resource::Nofile).maximum?;
+        Some(Self { files, connections_in_memory: overload::connections_in_memory() })
     }
 
     /// Returns how many inbound connections a proxy accepts. Each can need a second file.
     pub(crate) fn downstream_connections(self) -> u64 {
-        self.0 / 3
+        let for_files = self.files / 3;
+        self.connections_in_memory.map_or(for_files, |count| count.min(for_files))
+    }
+
+    /// Returns whether memory runs out before the files do.
+    fn is_memory_scarce(self) -> bool {
+        self.downstream_connections() < self.files / 3
     }
 
     /// Returns the files for health checks, and for the connections that open between two polls.
     fn reserve(self) -> u64 {
-        self.0 / 16
+        self.files / 16
     }
 
     /// Returns the size of the clusters that Envoy may load between two polls. A higher limit leaves more time.
     fn max_part_bytes(self) -> u64 {
-        self.0 / 2
+        self.files / 2
     }
 
     fn poll_interval(self) -> Duration {
+        if self.is_memory_scarce() {
+            return MIN_POLL_INTERVAL;
+        }
         Duration::from_millis(self.reserve() / CONNECTIONS_PER_MILLISECOND)
             .clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
     }
 
     /// Returns how many more upstream connections fit.
     fn free(self, proxy: SharedProxy, open_files: u64, upstream_connections: u64) -> u64 {
-        let unused = self.0.saturating_sub(open_files + self.reserve());
+        let unused = self.files.saturating_sub(open_files + self.reserve());
         let unreserved = self
-            .0
+            .files
             .saturating_sub(upstream_connections + self.downstream_connections() + self.reserve());
         // A mesh can overshoot while Envoy is too busy to respond. The others then borrow from downstream connections.
         let free = unreserved.clamp(unused / 4, unused);
 
         match proxy {
-            SharedProxy::Egress => free,
+            SharedProxy::Egress if !self.is_memory_scarce() => free,
             // Each one holds a downstream connection, and those run out first. One mesh can have two thirds of them.
-            SharedProxy::Ingress => {
+            SharedProxy::Ingress | SharedProxy::Egress => {
                 free.min(2 * self.downstream_connections().saturating_sub(upstream_connections))
             }
         }
@@ -197,9 +210,9 @@ impl UpstreamLimiter {
     /// Enforces the limits in the Envoy with process ID `pid`.
     pub(crate) async fn run(&self, pid: u32, admin: Admin) -> Infallible {
         let Some(limit) = FileLimit::inherited() else { return std::future::pending().await };
-        if self.proxy == SharedProxy::Egress && limit.0 < MIN_SAFE_FILES {
+        if self.proxy == SharedProxy::Egress && limit.files < MIN_SAFE_FILES {
             tracing::warn!(
-                limit = limit.0,
+                limit = limit.files,
                 "a burst of calls can exhaust the open files: raise LimitNOFILE or `ulimit -Hn` to {MIN_SAFE_FILES} or more"
             );
         }
@@ -303,7 +316,7 @@ impl CircuitBreakers {
         {
             tracing::warn!(
                 cluster,
-                "calls that need a new upstream connection are rejected: raise the limit of open files, or add more of these proxies"
+                "calls that need a new upstream connection are rejected: raise the limits of open files and memory, or add more of these proxies"
             );
         }
         self.unconfirmed.extend(self.open.symmetric_difference(&clusters).cloned());
@@ -353,7 +366,7 @@ mod tests {
     use super::*;
 
     /// Leaves 2,900 files for upstream connections.
-    const LIMIT: FileLimit = FileLimit(4_800);
+    const LIMIT: FileLimit = FileLimit { files: 4_800, connections_in_memory: None };
 
     /// Returns which of the clusters, named `MESH/SERVICE`, are full with these numbers of connections.
     fn full(clusters: &[(&str, u64)]) -> Vec<String> {
@@ -380,6 +393,17 @@ mod tests {
         assert_eq!(full(&[("a/x", 1_450), ("a/y", 0), ("b/x", 400)]), ["a/x", "a/y"]);
         assert_eq!(full(&[("a/x", 3_500), ("b/x", 0)]), ["a/x"]);
         assert_eq!(full(&[("a/x", 4_500), ("b/x", 0)]), ["a/x", "b/x"]);
+    }
+
+    #[test]
+    fn meshes_share_the_connections_that_fit_in_memory() {
+        let limit = FileLimit { files: 524_288, connections_in_memory: Some(1_500) };
+        assert_eq!(limit.downstream_connections(), 1_500);
+
+        for proxy in [SharedProxy::Ingress, SharedProxy::Egress] {
+            assert_eq!(limit.free(proxy, 2_000, 1_000), 1_000);
+            assert!(limit.is_near(proxy, 1_000));
+        }
     }
 
     #[test]

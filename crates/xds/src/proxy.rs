@@ -32,7 +32,7 @@ pub struct Proxy {
     pub system_roots: Option<Arc<str>>,
     /// The address of its Kubernetes node.
     pub node_address: Option<IpAddr>,
-    /// For an ingress or an egress, the connections that its limit of open files allows.
+    /// For an ingress or an egress, the connections that its limits of open files and memory allow.
     pub max_connections: Option<u32>,
     /// Whether Envoy's overload manager limits its inbound connections.
     pub sheds_load: bool,

@@ -40,6 +40,8 @@ const TCP_CHECK_BUFFER_BYTES: usize = 32 << 10;
 const HTTP_CHECK_BUFFER_BYTES: u32 = 16 << 10;
 /// As compressed headers, this takes tens of milliseconds to parse. Each stream has its own buffer.
 const HTTP2_BUFFER_BYTES: u32 = 32 << 10;
+/// What an ingress or an egress buffers for a peer that does not read. The kernel's buffers keep a fast one busy.
+pub(super) const SHARED_BUFFER_BYTES: u32 = 32 << 10;
 /// Precedes the hash of the servers in the version of a cluster.
 const SERVERS_SEPARATOR: char = '@';
 
@@ -234,12 +236,12 @@ fn buffer_limit(plan: &ClusterPlan) -> Option<u32> {
         return Some(HTTP2_BUFFER_BYTES);
     }
 
-    match &plan.health_check.as_ref()?.probe {
-        HealthProbe::Tcp { receive, .. } if !receive.is_empty() => {
+    match plan.health_check.as_ref().map(|check| &check.probe) {
+        Some(HealthProbe::Tcp { receive, .. }) if !receive.is_empty() => {
             let expected_bytes: usize = receive.iter().map(Vec::len).sum();
             u32::try_from(TCP_CHECK_BUFFER_BYTES + expected_bytes).ok()
         }
-        _ => None,
+        _ => plan.mesh.as_ref().map(|_| SHARED_BUFFER_BYTES),
     }
 }
 

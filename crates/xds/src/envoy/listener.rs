@@ -14,6 +14,7 @@ use higuma_policy::plan::{CONNECT_ATTEMPTS, Limit};
 use prost::Message as _;
 
 use super::chains::{self, History};
+use super::cluster::SHARED_BUFFER_BYTES;
 use super::message::{self, address, duration, pack, seconds, text_value, uint32};
 use super::permitted::Permitted;
 use super::{
@@ -213,6 +214,10 @@ fn by_sni(
     let by_name = || filter::inline("envoy.filters.network.sni_cluster", pack(SniCluster {}));
     let mut listener = listener(plan, |_| vec![by_name(), proxy("unknown-sni".into())]);
     listener.filter_chains[0].name = name.to_owned();
+    if plan.sheds_load {
+        listener.per_connection_buffer_limit_bytes = uint32(SHARED_BUFFER_BYTES);
+    }
+
     let with_own_chain = clusters
         .iter()
         .filter(|(name, fallback)| fallback.is_some() || ZonalSni::parse(name).is_some());

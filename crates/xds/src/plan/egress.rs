@@ -676,7 +676,7 @@ impl Egress<'_> {
             && settings.limits.connections.is_some_and(|wanted| wanted > share)
         {
             let message = format!(
-                "an egress limits its maxConnections to {share}: raise the egress's limit of open files"
+                "an egress limits its maxConnections to {share}: raise the egress's limits of open files and memory"
             );
             self.plan.report(Problem::new(&first.key, message));
         }

@@ -32,6 +32,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -71,6 +72,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -110,6 +112,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -149,6 +152,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -188,6 +192,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -227,6 +232,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -266,6 +272,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -305,6 +312,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -344,6 +352,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -383,6 +392,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -422,6 +432,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -461,6 +472,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -500,6 +512,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:

@@ -38,6 +38,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -77,6 +78,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -116,6 +118,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -155,6 +158,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -194,6 +198,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -233,6 +238,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:

@@ -34,6 +34,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -73,6 +74,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -113,6 +115,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -153,6 +156,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -193,6 +197,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -233,6 +238,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -272,6 +278,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -311,6 +318,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -350,6 +358,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -389,6 +398,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -428,6 +438,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:

@@ -34,6 +34,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -73,6 +74,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -112,6 +114,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -151,6 +154,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -190,6 +194,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -229,6 +234,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -268,6 +274,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
@@ -307,6 +314,7 @@ clusters:
       maxEjectionPercent: 100
       maxEjectionTime: 30s
       splitExternalLocalOriginErrors: true
+    perConnectionBufferLimitBytes: 32768
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:

@@ -1017,6 +1017,30 @@ async fn ingress_survives_more_connections_than_it_has_files() -> Result<()> {
     lab.finish()
 }
 
+#[tokio::test]
+async fn ingress_buffers_little_for_a_server_that_does_not_read() -> Result<()> {
+    let lab = Lab::loopback(one_zone().ingress("east")).await?;
+    let silent = lab.local("api", port::APP + 1)?;
+    let listener = silent.listen()?;
+    lab.apply(&dataplane_at("default", &silent)).await?;
+
+    let mut client = lab.endpoint("web", "ingress-east", port::INGRESS)?.connect().await?;
+    client.write_all(&client_hello("silent{mesh=default}")?).await?;
+    let _server = listener.accept().await?;
+
+    let buffered = eventually("the kernel's buffers are full", || async {
+        while client.try_write(&vec![0; 1 << 16]).is_ok() {}
+
+        let name = "cluster.default_silent.upstream_cx_tx_bytes_buffered";
+        let buffered = lab.envoy_stats("ingress-east", name).await?[name];
+        ensure!(buffered >= 32 << 10);
+        Ok(buffered)
+    })
+    .await?;
+    assert!(buffered <= 128 << 10, "{buffered} bytes are buffered");
+    lab.finish()
+}
+
 /// Returns a zone in which `web` and `api` call each other, and the proxy of `api` has these settings.
 async fn lab_for_flood(settings: Settings) -> Result<Lab> {
     let topology = Topology::new()
