@@ -1,5 +1,5 @@
 # Enforces the Pod Security Standard `baseline` in the namespaces with the label higuma.io/pod-security=baseline, except
-# that the injected init container may add NET_ADMIN. That capability covers only the pod's own network namespace.
+# that the injected init container may add NET_ADMIN. See the known limitations in docs/concepts/security.md.
 # Requires Kubernetes 1.30. See docs/guides/kubernetes.md.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
