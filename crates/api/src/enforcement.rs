@@ -2,7 +2,7 @@
 
 /// A key in Envoy's node metadata, set to `true` by an agent that configures the overload manager.
 ///
-/// Only then do the listeners cooperate with it, so that upgrading a zone replaces none.
+/// Only then do the listeners cooperate with it, so that upgrading a zone replaces none of an older agent.
 pub const SHEDS_LOAD_KEY: &str = "higuma.sheds-load";
 
 /// The key of the [`Enforcement`] in Envoy's node metadata.

@@ -1,8 +1,7 @@
 //! Keeps Envoy within its memory and its open files, by limiting inbound connections.
 //!
-//! A client has no identity before its handshake, so permissions cannot keep it from opening connections. Near the
-//! limit, Envoy's [overload manager] first closes those that are idle or stuck in a handshake, and then rejects new
-//! ones. The zone exempts a sidecar's outbound listeners from that limit.
+//! A client has no identity before its handshake, so permissions cannot keep it from opening connections. At the
+//! limit, Envoy's [overload manager] rejects new ones. The zone exempts a sidecar's outbound listeners from that limit.
 //!
 //! The limit is a count and not the size of the heap. Other owners can enlarge the configuration, and a connection can
 //! grow after it is accepted, so a threshold on the heap would reject permitted callers without preventing a crash.
@@ -21,14 +20,15 @@ use crate::Admin;
 
 const CONNECTION_MONITOR: &str = "envoy.resource_monitors.global_downstream_max_connections";
 
-/// The fractions of the limit between which timeouts shrink to [`MIN_TIMEOUT`].
+/// The fractions of the limit between which timeouts should shrink to [`MIN_TIMEOUT`]. They do not yet: with only
+/// the connection monitor, Envoy reports no pressure.
 const SCALING_THRESHOLD: f64 = 0.7;
 const SATURATION_THRESHOLD: f64 = 0.9;
 /// Enough for a handshake with a distant peer.
 const MIN_TIMEOUT: &str = "2s";
 
-/// The share of the memory limit for each inbound connection. A client can make Envoy hold about 120 KiB, with an
-/// unfinished certificate or in the buffers of an ingress. The rest is for the configuration and the agent.
+/// The share of the memory limit for each inbound connection. It covers an unfinished handshake message of
+/// 100 KB, but not a parsed certificate with thousands of name attributes, which takes about 1.7 MB.
 const BYTES_PER_CONNECTION: u64 = 160 << 10;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);

@@ -40,7 +40,7 @@ const TCP_CHECK_BUFFER_BYTES: usize = 32 << 10;
 const HTTP_CHECK_BUFFER_BYTES: u32 = 16 << 10;
 /// As compressed headers, this takes tens of milliseconds to parse. Each stream has its own buffer.
 const HTTP2_BUFFER_BYTES: u32 = 32 << 10;
-/// What an ingress or an egress buffers for a peer that does not read. The kernel's buffers keep a fast one busy.
+/// What an ingress or an egress buffers for a peer that does not read.
 pub(super) const SHARED_BUFFER_BYTES: u32 = 32 << 10;
 /// Precedes the hash of the servers in the version of a cluster.
 const SERVERS_SEPARATOR: char = '@';

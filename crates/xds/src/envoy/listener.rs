@@ -30,7 +30,7 @@ use crate::world::Fallback;
 /// A client that sends nothing for this long is treated as plaintext. Proxies start the handshake
 /// immediately.
 const TLS_INSPECTOR_TIMEOUT_SECS: i64 = 1;
-/// Bounds how long a client holds a connection before it has an identity. The overload manager shortens it.
+/// Bounds how long a client holds a connection before it has an identity.
 const HANDSHAKE_TIMEOUT_SECS: i64 = 15;
 /// Fits the ClientHello of a proxy, and grows for a larger one. By default each connection takes 16 KiB.
 const INSPECTOR_BUFFER_BYTES: u32 = 2 << 10;
