@@ -66,6 +66,10 @@ sidecar:
   resources:
     requests: {cpu: 20m, memory: 48Mi}
 
+podSecurity:
+  # Confine the pods of the namespaces with the label higuma.io/pod-security=baseline. Requires Kubernetes 1.30.
+  enabled: false
+
 ingress:
   enabled: false
   replicas: 2

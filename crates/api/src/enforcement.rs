@@ -1,9 +1,10 @@
-//! How an agent tells its zone when Envoy should check permissions, and whether it sheds load.
+//! How an agent tells its zone when Envoy should check permissions, and whether it limits connections.
 
-/// A key in Envoy's node metadata, set to `true` by an agent that configures the overload manager.
+/// A key in Envoy's node metadata, set to `true` by an agent that limits inbound connections.
 ///
-/// Only then do the listeners cooperate with it, so that upgrading a zone replaces none of an older agent.
-pub const SHEDS_LOAD_KEY: &str = "higuma.sheds-load";
+/// That changes the listeners, which must stay the same when a zone is upgraded. So the agent sets it only if the
+/// zone's bootstrap already has the key, with any value.
+pub const LIMITS_CONNECTIONS_KEY: &str = "higuma.sheds-load";
 
 /// The key of the [`Enforcement`] in Envoy's node metadata.
 pub const ENFORCEMENT_KEY: &str = "higuma.enforcement";

@@ -25,7 +25,7 @@ use crate::bootstrap::{Progress, Request};
 use crate::envoy::{Binary, STOP_TIMEOUT, StartOptions};
 use crate::ports::{Ports, ReservedPort, listeners};
 use crate::settings::Settings;
-use crate::upstream_limit::FileLimit;
+use crate::upstream_limit::ProcessLimits;
 use crate::{
     Admin, BoundOutbounds, Envoy, KubeletArgs, Launcher, ProxyArgs, ProxyDocument, health, scrape,
 };
@@ -361,7 +361,7 @@ impl Proxy {
         request.resolver = self.resolver;
         request.max_connections = match self.sidecar.max_inbound_connections {
             Some(count) => Some(count.into()),
-            None => FileLimit::inherited().map(FileLimit::downstream_connections),
+            None => ProcessLimits::inherited().map(ProcessLimits::downstream_connections),
         };
         request
     }

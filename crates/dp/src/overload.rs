@@ -20,13 +20,6 @@ use crate::Admin;
 
 const CONNECTION_MONITOR: &str = "envoy.resource_monitors.global_downstream_max_connections";
 
-/// The fractions of the limit between which timeouts should shrink to [`MIN_TIMEOUT`]. They do not yet: with only
-/// the connection monitor, Envoy reports no pressure.
-const SCALING_THRESHOLD: f64 = 0.7;
-const SATURATION_THRESHOLD: f64 = 0.9;
-/// Enough for a handshake with a distant peer.
-const MIN_TIMEOUT: &str = "2s";
-
 /// The share of the memory limit for each inbound connection. It covers an unfinished handshake message of
 /// 100 KB, but not a parsed certificate with thousands of name attributes, which takes about 1.7 MB.
 const BYTES_PER_CONNECTION: u64 = 160 << 10;
@@ -50,22 +43,7 @@ pub(crate) fn manager(max_connections: u64) -> Value {
             "maxActiveDownstreamConnections": max_connections.to_string(),
         },
     });
-
-    let range =
-        json!({"scalingThreshold": SCALING_THRESHOLD, "saturationThreshold": SATURATION_THRESHOLD});
-    let reduce_timeouts = json!({
-        "name": "envoy.overload_actions.reduce_timeouts",
-        "triggers": [{"name": CONNECTION_MONITOR, "scaled": range}],
-        "typedConfig": {
-            "@type": "type.googleapis.com/envoy.config.overload.v3.ScaleTimersOverloadActionConfig",
-            "timerScaleFactors": [
-                {"timer": "TRANSPORT_SOCKET_CONNECT", "minTimeout": MIN_TIMEOUT},
-                {"timer": "HTTP_DOWNSTREAM_CONNECTION_IDLE", "minTimeout": MIN_TIMEOUT},
-            ],
-        },
-    });
-
-    json!({"resourceMonitors": [monitor], "actions": [reduce_timeouts]})
+    json!({"resourceMonitors": [monitor]})
 }
 
 /// Logs the connections that Envoy rejects, and adds them to `total`.

@@ -32,7 +32,7 @@ use crate::host::DEFAULT_CAPABILITIES;
 use crate::ports::Ports;
 use crate::scrape::IssuedConfigs;
 use crate::status::{Link, Status};
-use crate::upstream_limit::{FileLimit, PART_SEPARATOR, UpstreamLimiter};
+use crate::upstream_limit::{PART_SEPARATOR, ProcessLimits, UpstreamLimiter};
 use crate::{AdminAddress, ControlPlane, lock};
 pub(crate) use accepted::{AckTracker, Resources};
 use socket::Downstream;
@@ -352,7 +352,7 @@ impl Relay<'_> {
         let response = wire::Response::decode(message.clone())?;
         self.scrapes.record(&response.type_url, &response.resources)?;
         if let Some(upstreams) = self.upstreams
-            && let Some(limit) = FileLimit::inherited()
+            && let Some(limit) = ProcessLimits::inherited()
         {
             upstreams.record(&response)?;
             lock(&session.rejected_part).take();

@@ -41,12 +41,12 @@ pub(crate) enum SharedProxy {
 
 /// Envoy's limit of open files, and the connections that its memory limit allows.
 #[derive(Clone, Copy)]
-pub(crate) struct FileLimit {
+pub(crate) struct ProcessLimits {
     files: u64,
     connections_in_memory: Option<u64>,
 }
 
-impl FileLimit {
+impl ProcessLimits {
     /// Returns the limit that Envoy inherits, if there is one.
     pub(crate) fn inherited() -> Option<Self> {
         let files = getrlimit(Resource::Nofile).maximum?;
@@ -173,7 +173,7 @@ impl UpstreamLimiter {
     ///
     /// No limit can change while Envoy loads a response. It skips the clusters that it already has, so the response
     /// itself is then quick. The zone ignores the acknowledgments of the parts.
-    pub(crate) fn split(&self, response: &Response, limit: FileLimit) -> Vec<Response> {
+    pub(crate) fn split(&self, response: &Response, limit: ProcessLimits) -> Vec<Response> {
         let mut parts = Vec::new();
         // A starting Envoy would treat the first part as all its clusters.
         if response.type_url != CLUSTER || !self.has_listeners.load(Relaxed) {
@@ -209,7 +209,7 @@ impl UpstreamLimiter {
 
     /// Enforces the limits in the Envoy with process ID `pid`.
     pub(crate) async fn run(&self, pid: u32, admin: Admin) -> Infallible {
-        let Some(limit) = FileLimit::inherited() else { return std::future::pending().await };
+        let Some(limit) = ProcessLimits::inherited() else { return std::future::pending().await };
         if self.proxy == SharedProxy::Egress && limit.files < MIN_SAFE_FILES {
             tracing::warn!(
                 limit = limit.files,
@@ -248,7 +248,7 @@ impl UpstreamLimiter {
 
     /// Returns the clusters that may open no connection: those whose connections, added to their mesh's, are as
     /// many as are free. A mesh's largest clusters therefore leave room for its others.
-    fn full_clusters(&self, limit: FileLimit, usage: &Usage) -> BTreeSet<String> {
+    fn full_clusters(&self, limit: ProcessLimits, usage: &Usage) -> BTreeSet<String> {
         let connections = |stat_name: &str| usage.connections.get(stat_name).copied().unwrap_or(0);
         let mut clusters = lock(&self.clusters);
         clusters.retain(|_, cluster| !cluster.is_removed || connections(&cluster.stat_name) > 0);
@@ -280,7 +280,7 @@ async fn measure(
     proxy: SharedProxy,
     pid: u32,
     admin: &Admin,
-    limit: FileLimit,
+    limit: ProcessLimits,
 ) -> Result<Usage, AdminError> {
     // Counting the files takes none of Envoy's time. They are unreadable if its binary has file capabilities.
     let listed = run_blocking(|| {
@@ -366,7 +366,7 @@ mod tests {
     use super::*;
 
     /// Leaves 2,900 files for upstream connections.
-    const LIMIT: FileLimit = FileLimit { files: 4_800, connections_in_memory: None };
+    const LIMIT: ProcessLimits = ProcessLimits { files: 4_800, connections_in_memory: None };
 
     /// Returns which of the clusters, named `MESH/SERVICE`, are full with these numbers of connections.
     fn full(clusters: &[(&str, u64)]) -> Vec<String> {
@@ -397,7 +397,7 @@ mod tests {
 
     #[test]
     fn meshes_share_the_connections_that_fit_in_memory() {
-        let limit = FileLimit { files: 524_288, connections_in_memory: Some(1_500) };
+        let limit = ProcessLimits { files: 524_288, connections_in_memory: Some(1_500) };
         assert_eq!(limit.downstream_connections(), 1_500);
 
         for proxy in [SharedProxy::Ingress, SharedProxy::Egress] {

@@ -6,13 +6,14 @@ use serde_json::{Value, json};
 
 const VALUES: &str = include_str!("../../../deploy/chart/values.yaml");
 const SCHEMA: &str = include_str!("../../../deploy/chart/values.schema.json");
-const TEMPLATES: [&str; 6] = [
+const TEMPLATES: [&str; 7] = [
     include_str!("../../../deploy/chart/templates/_helpers.tpl"),
     include_str!("../../../deploy/chart/templates/control-plane.yaml"),
     include_str!("../../../deploy/chart/templates/injector.yaml"),
     include_str!("../../../deploy/chart/templates/ingress.yaml"),
     include_str!("../../../deploy/chart/templates/egress.yaml"),
     include_str!("../../../deploy/chart/templates/rbac.yaml"),
+    include_str!("../../../deploy/chart/templates/pod-security.yaml"),
 ];
 
 /// Invalid values for the chart.

@@ -34,6 +34,7 @@ const SLOW_MEMBER_MS: f64 = 1_000.0;
 const MIN_FREE_QUOTA: u64 = 1 << 10;
 /// The length to which a problem that a zone reports is shortened.
 const MAX_PROBLEM_CHARS: usize = 300;
+const OFFLINE_ZONE_FIX: &str = "start its control plane and check its log; if the zone was revoked, issue it a new certificate or delete it";
 
 type HealthReply = Result<ZoneHealth, QueryError>;
 
@@ -133,7 +134,7 @@ async fn measure(api: &Api) -> Result<Measurement, ApiError> {
         ),
         summarize(
             "resources",
-            "no zone skips a resource",
+            "every stored resource is in effect",
             [skipped(&propagation), unsynced(api, &state), unwatched(api), undeleted(api, &state)]
                 .concat(),
         ),
@@ -392,8 +393,7 @@ fn zones(
             (_, true) => (Status::Unknown, "has no report"),
             (_, false) => (Status::Fail, "is offline"),
         };
-        let fix =
-            if status == Status::Fail { "start its control plane, and check its log" } else { "" };
+        let fix = if status == Status::Fail { OFFLINE_ZONE_FIX } else { "" };
         findings.push(finding(status, format!("zone {name} {state}: {}", zone.reason), fix));
     }
     for (name, zone) in &propagation.zones {

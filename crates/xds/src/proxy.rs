@@ -35,7 +35,7 @@ pub struct Proxy {
     /// For an ingress or an egress, the connections that its limits of open files and memory allow.
     pub max_connections: Option<u32>,
     /// Whether Envoy's overload manager limits its inbound connections.
-    pub sheds_load: bool,
+    pub limits_connections: bool,
     pub enforcement: Enforcement,
     pub patches: PatchStatus,
     pub rejected: RejectedServices,
@@ -93,7 +93,7 @@ impl Proxy {
             system_roots: None,
             node_address: None,
             max_connections: None,
-            sheds_load: false,
+            limits_connections: false,
             enforcement: Enforcement::Handshake,
             patches: PatchStatus::default(),
             rejected: RejectedServices::default(),

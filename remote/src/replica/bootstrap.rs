@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use higuma_api::enforcement::LIMITS_CONNECTIONS_KEY;
 use higuma_api::rejection::NOT_REGISTERED;
 use higuma_model::spec::SERVICE_TAG;
 use higuma_model::{Document, Key, MAX_RESOURCE_BYTES, Rejection, Resource, UniqueKeys, Violation};
@@ -149,6 +150,7 @@ async fn serve_bootstrap(
     let mut metadata = BTreeMap::from([
         (DOCUMENT_KEY.to_owned(), text),
         (INSTANCE_KEY.to_owned(), request.instance),
+        (LIMITS_CONNECTIONS_KEY.to_owned(), "supported".to_owned()),
         ("version".to_owned(), request.version.to_string()),
     ]);
     if request.bind_outbounds {

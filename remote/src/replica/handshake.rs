@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use envoy_types::pb::envoy::config::core::v3::Node;
 use envoy_types::pb::google::protobuf::value::Kind as ValueKind;
-use higuma_api::enforcement::{ENFORCEMENT_KEY, Enforcement, SHEDS_LOAD_KEY};
+use higuma_api::enforcement::{ENFORCEMENT_KEY, Enforcement, LIMITS_CONNECTIONS_KEY};
 use higuma_model::spec::SERVICE_TAG;
 use higuma_model::{
     Admission, Capabilities, Document, Key, Principal, QuotaExceeded, Rejection, RequestId,
@@ -170,7 +170,7 @@ pub(super) fn describe(node: &Node, key: Key, zone: &Zone) -> Proxy {
     Proxy {
         host,
         enforcement: enforcement.unwrap_or(Enforcement::FirstByte),
-        sheds_load: metadata_str(node, SHEDS_LOAD_KEY) == Some("true"),
+        limits_connections: metadata_str(node, LIMITS_CONNECTIONS_KEY) == Some("true"),
         bind_outbounds,
         metrics,
         forwards_logs,

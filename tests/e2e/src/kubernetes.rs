@@ -56,6 +56,11 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
+/// Returns the security context that a container needs in a confined namespace.
+pub fn without_net_raw() -> Value {
+    json!({"capabilities": {"drop": ["NET_RAW"]}})
+}
+
 impl Cluster {
     fn new(own: Option<String>, vm: IpAddr) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("higuma-kubernetes-").tempdir()?;
@@ -174,6 +179,7 @@ impl Cluster {
             "name": "app", "image": IMAGE, "command": ["higuma"], "args": Vec::from_iter(args.split(' ')),
             "env": [{"name": "INSTANCE", "value": format!("{name}-pod")}],
             "ports": [{"name": "http", "containerPort": 8080}],
+            "securityContext": without_net_raw(),
             "readinessProbe": {"httpGet": {"path": "/", "port": "http"}, "periodSeconds": 1, "timeoutSeconds": 5},
         });
         json!({"metadata": {"labels": {"app": name, "version": "pod"}}, "spec": {"containers": [container]}})

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use higuma_api::enforcement::SHEDS_LOAD_KEY;
+use higuma_api::enforcement::LIMITS_CONNECTIONS_KEY;
 use serde_json::{Value, json};
 
 use super::Request;
@@ -87,7 +87,9 @@ fn limit_connections(config: &mut Value, request: &Request) {
     config["admin"]["ignoreGlobalConnLimit"] = true.into();
 
     let Some(Value::Object(metadata)) = config.pointer_mut("/node/metadata") else { return };
-    metadata.insert(SHEDS_LOAD_KEY.to_owned(), json!("true"));
+    if let Some(offer) = metadata.get_mut(LIMITS_CONNECTIONS_KEY) {
+        *offer = json!("true");
+    }
     if request.dataplane.is_none() {
         metadata.insert("higuma.max-connections".to_owned(), connections.to_string().into());
     }

@@ -307,6 +307,7 @@ impl Injection<'_> {
         })
     }
 
+    /// Returns the container that redirects traffic. The chart's `pod-security.yaml` repeats its command and variables.
     fn init(&self, pod: &Value, probe_port: u16, is_gateway: bool) -> Value {
         let probe_port = probe_port.to_string();
         let excluded = split(annotation(pod, EXCLUDE_INBOUND_PORTS));

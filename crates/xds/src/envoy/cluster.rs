@@ -263,6 +263,7 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
             limit(pool.idle)
         },
         max_connection_duration: unless_default(pool.max_duration, Limit::Never),
+        max_stream_duration: unless_default(pool.max_request_duration, Limit::Never),
         max_requests_per_connection: pool.max_requests.and_then(uint32),
         ..protocol::common_client()
     };

@@ -167,7 +167,7 @@ fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> p
     }
 
     // A flood of the inbounds must not stop the application's own calls.
-    if plan.sheds_load && plan.direction == Direction::Outbound {
+    if plan.limits_connections && plan.direction == Direction::Outbound {
         listener.bypass_overload_manager = true;
     }
 
@@ -182,12 +182,12 @@ fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> p
 }
 
 fn handshake_timeout(plan: &ListenerPlan) -> Option<ProtoDuration> {
-    seconds(HANDSHAKE_TIMEOUT_SECS).filter(|_| plan.sheds_load)
+    seconds(HANDSHAKE_TIMEOUT_SECS).filter(|_| plan.limits_connections)
 }
 
 pub(super) fn tls_inspector(plan: &ListenerPlan) -> pb::ListenerFilter {
     let mut inspector = TlsInspector::default();
-    if plan.sheds_load && plan.direction == Direction::Inbound {
+    if plan.limits_connections && plan.direction == Direction::Inbound {
         inspector.initial_read_buffer_size = uint32(INSPECTOR_BUFFER_BYTES);
     }
 
@@ -214,7 +214,7 @@ fn by_sni(
     let by_name = || filter::inline("envoy.filters.network.sni_cluster", pack(SniCluster {}));
     let mut listener = listener(plan, |_| vec![by_name(), proxy("unknown-sni".into())]);
     listener.filter_chains[0].name = name.to_owned();
-    if plan.sheds_load {
+    if plan.limits_connections {
         listener.per_connection_buffer_limit_bytes = uint32(SHARED_BUFFER_BYTES);
     }
 

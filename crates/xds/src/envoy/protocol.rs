@@ -19,6 +19,9 @@ pub(super) const UNLIMITED: u32 = (1 << 31) - 1;
 const MAX_QUEUED_FRAMES: u32 = 1_000_000;
 /// Streams that a client may cancel at once, and per second, on one connection (default: 1,000 and 33).
 const MAX_CANCELLATIONS: u32 = 100_000;
+/// Control frames queued for a server, which can cause them with pings. Each takes about 70 bytes. This leaves room
+/// to cancel a connection's 1,024 streams several times over.
+const MAX_CLIENT_CONTROL_FRAMES: u32 = 5_000;
 /// HTTP/2 keepalive between proxies. Requests have no default timeout, so pings must detect a dead
 /// host.
 const PING_INTERVAL_SECS: i64 = 3;
@@ -57,7 +60,7 @@ pub(super) fn http2() -> pb::Http2ProtocolOptions {
         allow_connect: true,
         max_header_field_size_kb: uint32(MAX_HEADER_FIELD_KIB),
         max_outbound_frames: uint32(MAX_QUEUED_FRAMES),
-        max_outbound_control_frames: uint32(MAX_CANCELLATIONS),
+        max_outbound_control_frames: uint32(MAX_CLIENT_CONTROL_FRAMES),
         // One malformed message must not end the other streams of its connection.
         override_stream_error_on_invalid_http_message: boolean(true),
         ..Default::default()
@@ -70,6 +73,7 @@ pub(super) fn http2_server() -> pb::Http2ProtocolOptions {
     let cancellations = Some(UInt64Value { value: MAX_CANCELLATIONS.into() });
     pb::Http2ProtocolOptions {
         max_concurrent_streams: uint32(UNLIMITED),
+        max_outbound_control_frames: uint32(MAX_CANCELLATIONS),
         stream_reset_burst: cancellations,
         stream_reset_rate: cancellations,
         ..http2()

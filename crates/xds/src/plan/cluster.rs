@@ -72,6 +72,23 @@ pub(crate) struct HttpPool {
     pub(crate) idle: Limit,
     pub(crate) max_duration: Limit,
     pub(crate) max_requests: Option<u32>,
+    /// How long one request can last, whatever its route says.
+    pub(crate) max_request_duration: Limit,
+}
+
+/// The limits of the requests that one proxy mirrors to one destination. No client waits for them, or cancels them.
+#[derive(Clone, Copy)]
+pub(super) struct MirrorLimits {
+    requests: u32,
+    duration: Limit,
+}
+
+impl MirrorLimits {
+    pub(super) const DEFAULT: Self = Self { requests: 128, duration: Limit::Never };
+    /// In another owner's proxy. Each request can hold its whole body, and lets the server keep the proxy busy.
+    pub(super) const PRODUCER: Self =
+        Self { requests: 8, duration: Limit::After(Duration::from_secs(10)) };
+    pub(super) const DENIED: Self = Self { requests: 0, ..Self::DEFAULT };
 }
 
 /// mTLS to the instances of a service.
@@ -94,6 +111,7 @@ impl HttpPool {
             idle: settings.idle,
             max_duration: settings.max_duration,
             max_requests: None,
+            max_request_duration: Limit::Never,
         }
     }
 }
@@ -147,11 +165,14 @@ impl ClusterPlan {
     }
 
     /// Returns the cluster for the requests that are mirrored to the same endpoints.
-    pub(super) fn for_mirror(&self, max_requests: u32) -> Self {
+    pub(super) fn for_mirror(&self, max: MirrorLimits) -> Self {
         let mut mirror = Self { name: names::mirror(&self.name).into(), ..self.clone() };
         let limits = &mut mirror.limits;
         for limit in [&mut limits.connections, &mut limits.pending, &mut limits.requests] {
-            *limit = at_most(*limit, max_requests);
+            *limit = at_most(*limit, max.requests);
+        }
+        if let Some(http) = &mut mirror.http {
+            http.max_request_duration = max.duration;
         }
         mirror
     }

@@ -50,6 +50,8 @@ const HEALTH_CHECK_BYTES: u64 = 256 << 10;
 const OUTLIER_SWEEP_BYTES: u64 = 1 << 10;
 /// What the connection of a health check is charged as, including its buffer.
 const CHECK_CONNECTION_BYTES: u64 = 128 << 10;
+/// The same with TLS. Envoy parses a server's certificates before it verifies them, which can take 1.7 MB.
+const TLS_CHECK_CONNECTION_BYTES: u64 = 2 << 20;
 /// Each address of a DNS name, of which a proxy uses up to [`MAX_FILTERED_ADDRESSES`].
 const ADDRESS_BYTES: u64 = 2 << 10;
 
@@ -474,9 +476,12 @@ impl Egress<'_> {
         let Some(check) = &cluster.health_check else { return checked };
 
         let rate_bytes = per_second(HEALTH_CHECK_BYTES, check.interval.min(check.idle_interval));
-        let bytes =
-            address_count(&cluster) * check.probe.weight() * rate_bytes.max(CHECK_CONNECTION_BYTES)
-                + envoy::cluster(&checked).size() as u64 * CHECKED_CLUSTER_WEIGHT;
+        let mut address_bytes = check.probe.weight() * rate_bytes.max(CHECK_CONNECTION_BYTES);
+        if originates_tls(&cluster) {
+            address_bytes = address_bytes.max(TLS_CHECK_CONNECTION_BYTES);
+        }
+        let bytes = address_count(&cluster) * address_bytes
+            + envoy::cluster(&checked).size() as u64 * CHECKED_CLUSTER_WEIGHT;
         let limit = self.limit(mesh);
         let used = self.check_bytes_by_mesh.entry(mesh.clone()).or_default();
         if *used + bytes <= limit {
@@ -787,6 +792,11 @@ fn address_count(cluster: &ClusterPlan) -> u64 {
     let Discovery::Servers(servers) = &cluster.discovery else { return 0 };
     let names = servers.iter().filter(|server| server.host.parse::<IpAddr>().is_err()).count();
     (servers.len() - names + names * MAX_FILTERED_ADDRESSES) as u64
+}
+
+fn originates_tls(cluster: &ClusterPlan) -> bool {
+    let Discovery::Servers(servers) = &cluster.discovery else { return false };
+    servers.iter().any(|server| server.tls.is_some())
 }
 
 fn tls_bytes(tls: &Origination<Pem>) -> u64 {

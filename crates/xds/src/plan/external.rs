@@ -9,6 +9,7 @@ use higuma_policy::plan::{Access, ClusterSettings, Limit, RETRY_POLICY_HEADER, T
 use higuma_policy::services::{ExternalEndpoint, Origination, Pem};
 use higuma_policy::{Destination, Protocol};
 
+use super::cluster::MirrorLimits;
 use super::{ClusterPlan, Discovery, HttpPool, Sidecar, UpstreamTls};
 use crate::names;
 use crate::proxy::{HostPolicy, Problem, Proxy};
@@ -218,7 +219,9 @@ impl Sidecar<'_> {
         let cluster = self.cluster(destination, &ClusterSettings::OUTBOUND, &mut used);
         if used.is_direct() && used.servers.is_empty() {
             self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
-            self.plan.clusters.push(self.world.cache().clusters.intern(&cluster.for_mirror(0)));
+            self.plan.clusters.push(
+                self.world.cache().clusters.intern(&cluster.for_mirror(MirrorLimits::DENIED)),
+            );
         }
     }
 

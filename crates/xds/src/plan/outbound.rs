@@ -16,6 +16,7 @@ use higuma_policy::{
     Selection, Services, Tags,
 };
 
+use super::cluster::MirrorLimits;
 use super::costs::{self, OutboundCosts, OutboundSize, Site};
 use super::external::ExternalUse;
 use super::{
@@ -31,11 +32,6 @@ use crate::world::{MeshWorld, Service, ServiceFacts, VipClaim, lookup_key};
 pub(super) const VIP_PORT: u16 = 80;
 /// The IPv6 documentation prefix (RFC 3849), for placeholder addresses.
 const PLACEHOLDERS: u128 = 0x2001_0db8 << 96;
-
-/// No client waits for a mirrored request, so only this limits how many a slow server can keep open.
-const MAX_MIRRORED_REQUESTS: u32 = 128;
-/// The same in another owner's proxy. Each request can hold its whole body.
-const MAX_PRODUCER_MIRRORED_REQUESTS: u32 = 8;
 
 /// The plan for a destination. It is independent of endpoints and of the proxy, so all proxies with
 /// the same inputs share it.
@@ -566,8 +562,8 @@ impl Sidecar<'_> {
         let mirrors = BTreeSet::from_iter(plan.routes.iter().flat_map(|route| route.mirrors()));
         let has_producer_route =
             selection.policies().any(|policy| is_producer(policy, MESH_HTTP_ROUTE.name));
-        let max_mirrored =
-            if has_producer_route { MAX_PRODUCER_MIRRORED_REQUESTS } else { MAX_MIRRORED_REQUESTS };
+        let mirror_limits =
+            if has_producer_route { MirrorLimits::PRODUCER } else { MirrorLimits::DEFAULT };
         let mut repeated_endpoint_bytes = 0;
         for subsets in destinations.chunk_by(|first, second| first.service == second.service) {
             let service = &subsets[0].service;
@@ -591,7 +587,7 @@ impl Sidecar<'_> {
                 if mirrors.contains(to) {
                     clusters.push((
                         to.clone(),
-                        self.world.cache().clusters.intern(&cluster.for_mirror(max_mirrored)),
+                        self.world.cache().clusters.intern(&cluster.for_mirror(mirror_limits)),
                     ));
                 }
             }

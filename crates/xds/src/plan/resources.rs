@@ -40,8 +40,8 @@ pub(crate) struct ListenerPlan {
     pub(crate) is_monitoring: bool,
     /// Whether it only gets connections from a [`Handler::Redirected`], and binds no port.
     pub(crate) is_virtual: bool,
-    /// See [`Proxy::sheds_load`].
-    pub(crate) sheds_load: bool,
+    /// See [`Proxy::limits_connections`].
+    pub(crate) limits_connections: bool,
     /// Whether a producer policy has set its timeouts.
     pub(crate) has_producer_timeouts: bool,
     /// For an outbound, the sorted hashes of the external services that the sidecar connects to itself.
@@ -75,7 +75,7 @@ impl ListenerPlan {
             connection_limit: None,
             is_monitoring: false,
             is_virtual: false,
-            sheds_load: proxy.sheds_load,
+            limits_connections: proxy.limits_connections,
             has_producer_timeouts: false,
             external_servers: Vec::new(),
             handler,

@@ -172,7 +172,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:

@@ -69,7 +69,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
@@ -147,7 +147,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
@@ -226,7 +226,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
@@ -340,7 +340,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
@@ -418,7 +418,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:

@@ -70,7 +70,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
@@ -150,7 +150,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
@@ -264,7 +264,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
@@ -342,7 +342,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:

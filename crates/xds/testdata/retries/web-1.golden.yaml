@@ -70,7 +70,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
@@ -174,7 +174,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
@@ -253,7 +253,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:

@@ -95,7 +95,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
@@ -175,7 +175,7 @@ clusters:
               interval: 3s
               timeout: 7s
             maxHeaderFieldSizeKb: 256
-            maxOutboundControlFrames: 100000
+            maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:

@@ -1471,6 +1471,24 @@ fn egress_charges_for_checking_every_address_of_a_name() {
 }
 
 #[test]
+fn egress_charges_for_the_certificates_of_checked_servers() {
+    let conf = json!({"interval": "1h", "noTrafficInterval": "1h", "tcp": {}});
+    let to = json!([{"targetRef": {"kind": "Mesh"}, "default": conf}]);
+    let check = policy("MeshHealthCheck", "check", json!({"to": to}));
+    let egress = |tls: Value| {
+        let endpoints = (1..300).map(|port| json!({"address": "192.0.2.1", "port": port}));
+        let spec =
+            json!({"match": {"port": 80}, "endpoints": Value::from_iter(endpoints), "tls": tls});
+        let service = policy("MeshExternalService", "wide", spec);
+        configure_zone_proxy(Kind::ZoneEgress, [service, check.clone()])
+    };
+
+    assert_eq!(skipped(&egress(json!({"enabled": false}))), [""; 0]);
+    let tls = json!({"enabled": true, "verification": {"mode": "SkipAll"}});
+    assert_eq!(skipped(&egress(tls)), ["check"]);
+}
+
+#[test]
 fn producer_pays_for_the_listeners_whose_timeouts_it_sets() {
     let mut client = pod(1);
     client["name"] = "web".into();

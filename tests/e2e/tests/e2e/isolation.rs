@@ -225,7 +225,7 @@ async fn zone_over_its_quota_delays_no_denial() -> Result<()> {
     // The zone offers the rejected policy again.
     lab.cli_at("north", "delete meshtimeout first --yes").ok().await?;
     wait_output(&lab, "get meshtimeouts", "second").await?;
-    wait_finding(&lab, "no zone skips a resource").await?;
+    wait_finding(&lab, "✓ resources").await?;
 
     lab.configure("north", Settings::new().switch("--safe-mode"))?;
     lab.restart("north").await?;
@@ -322,7 +322,7 @@ async fn service_cannot_exhaust_the_ingress() -> Result<()> {
     load.finish().await?;
 
     lab.cli_at("west", "delete dataplane large --yes").ok().await?;
-    wait_finding(&lab, "no zone skips a resource").await?;
+    wait_finding(&lab, "✓ resources").await?;
     lab.finish()
 }
 
@@ -1038,6 +1038,33 @@ async fn ingress_buffers_little_for_a_server_that_does_not_read() -> Result<()> 
     })
     .await?;
     assert!(buffered <= 128 << 10, "{buffered} bytes are buffered");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn sidecar_buffers_little_for_a_server_that_floods_it_with_pings() -> Result<()> {
+    const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+
+    let lab = Lab::loopback(one_zone()).await?;
+    let address = lab.local("api", port::APP + 1)?;
+    let listener = address.listen()?;
+    lab.apply(&partner(&address.address.to_string(), "http2")).await?;
+
+    let mut client = lab.upstream("web", "partner")?.connect().await?;
+    client.write_all(b"GET / HTTP/1.1\r\nHost: partner\r\n\r\n").await?;
+    let (mut server, _) = listener.accept().await?;
+    server.write_all(&SETTINGS).await?;
+
+    // The server reads no acknowledgement, so the sidecar eventually disconnects.
+    let name = "cluster.partner.upstream_cx_tx_bytes_buffered";
+    while server.write_all(&PING.repeat(1_000)).await.is_ok() {
+        let buffered = lab.envoy_stats("web", name).await?[name];
+        assert!(buffered <= 128 << 10, "{buffered} bytes are buffered");
+    }
+
+    let name = "cluster.partner.http2.outbound_control_flood";
+    assert_eq!(lab.envoy_stats("web", name).await?[name], 1);
     lab.finish()
 }
 

@@ -55,6 +55,39 @@ async fn is_redirected(lab: &Lab, from: &str, to: &str, path: &str) -> Result<bo
 }
 
 #[tokio::test]
+async fn producer_cannot_keep_a_mirrored_request_open() -> Result<()> {
+    let lab = Lab::loopback(topology()).await?;
+    wait_for_routes(&lab, &[("ledger", "api")]).await?;
+
+    let headers = json!([
+        {"name": "x-envoy-upstream-stream-duration-ms", "value": "3600000"},
+        {"name": "x-envoy-retry-on", "value": "5xx,reset"},
+        {"name": "x-envoy-max-retries", "value": "1000"},
+    ]);
+    let filters = json!([
+        {"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": headers}},
+        {"type": "RequestMirror", "requestMirror": {"backendRef": service("web")}},
+    ]);
+    let every_path = json!({"path": {"type": "PathPrefix", "value": "/"}});
+    let rule = json!({"matches": [every_path], "default": {"filters": filters}});
+    let spec = json!({"to": [{"targetRef": service("api"), "rules": [rule]}]});
+    apply_in_east(&lab, &kubernetes("MeshHTTPRoute", "mirror", "shop", &spec)).await?;
+
+    lab.pause("web-app")?;
+    assert_eq!(status(&lab, "ledger", "api", "/").await?, 200);
+    eventually("the mirrored request has timed out, and is not retried", || async {
+        let stats = lab.envoy_stats("ledger", "web.upstream_rq_").await?;
+        ensure!(stats["cluster.web.upstream_rq_max_duration_reached"] == 1, "{stats:?}");
+        ensure!(stats["cluster.web.upstream_rq_retry"] == 0, "{stats:?}");
+        ensure!(stats["cluster.web.upstream_rq_active"] == 0, "{stats:?}");
+        Ok(())
+    })
+    .await?;
+    lab.resume("web-app")?;
+    lab.finish()
+}
+
+#[tokio::test]
 async fn policies_stay_within_their_zone_and_namespace() -> Result<()> {
     let lab = Lab::loopback(topology()).await?;
     let calls = [("api", "ledger"), ("web", "api"), ("ledger", "api"), ("mobile", "api")];

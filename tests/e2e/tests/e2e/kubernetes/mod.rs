@@ -1,6 +1,7 @@
 //! Higuma on a real Kubernetes cluster.
 
 mod long;
+mod pod_security;
 mod resources;
 mod workloads;
 
@@ -25,12 +26,15 @@ async fn standalone_zone_runs_workloads() -> Result<()> {
     require!(Kubernetes, Binary("curl"));
     with_cluster(async |cluster| {
         cluster
-            .run("helm install higuma deploy/chart -n kuma-system --create-namespace --wait")
+            .run(
+                "helm install higuma deploy/chart -n kuma-system --create-namespace --wait \
+                 --set podSecurity.enabled=true",
+            )
             .await?;
         cluster.wait_for("kubectl get mesh default", "True").await?;
         cluster.apply("mesh.yaml", MESH).await?;
         cluster.namespace("shop").await?;
-        resources::check_pod_security(cluster).await?;
+        pod_security::check(cluster).await?;
         resources::check_rendering(cluster).await?;
         resources::check_validation(cluster).await?;
         resources::check_denial_without_injectors(cluster).await?;

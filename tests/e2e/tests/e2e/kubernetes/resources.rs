@@ -22,7 +22,7 @@ pub(super) async fn check_rendering(cluster: &Cluster) -> Result<()> {
         objects.sort_by_key(|object| format!("{} {}", object["kind"], object["metadata"]["name"]));
         anyhow::Ok(objects)
     };
-    let zone = json!({"egress": {"enabled": true}, "ingress": {"enabled": true, "publicPort": 443, "publicAddress": "a.test"}, "controlPlane": {
+    let zone = json!({"podSecurity": {"enabled": true}, "egress": {"enabled": true}, "ingress": {"enabled": true, "publicPort": 443, "publicAddress": "a.test"}, "controlPlane": {
         "replicas": 3, "kdsGlobalAddress": "g:1", "tls": {"join": {"ca": "a\nb", "cert": "c", "key": "k"}},
         "quotas": ["zone.services=9", "mesh.subsets=8"], "namespaceCapabilities": [], "systemNamespaces": ["a"],
         "envVars": {"HIGUMA_LOG": "debug"}, "tolerations": [{"operator": "Exists"}]}});
@@ -239,63 +239,6 @@ pub(super) async fn check_pending_mesh_deletion(cluster: &Cluster) -> Result<()>
     cluster.run("kubectl annotate mesh default higuma.io/disable-mtls=true").await?;
     cluster.run("kubectl delete mesh default").await?;
     cluster.wait_for(&check, FINDING).await.map(drop)
-}
-
-/// Keeps the pods of `shop` off their node. The injected pods of the later checks must still be admitted.
-pub(super) async fn check_pod_security(cluster: &Cluster) -> Result<()> {
-    cluster.run("kubectl apply -f deploy/pod-security.yaml").await?;
-    cluster.run("kubectl label namespace shop higuma.io/pod-security=baseline").await?;
-
-    let in_context = |context: Value| json!({"securityContext": context});
-    let pod_fields = [
-        (json!({"volumes": [{"name": "node", "hostPath": {"path": "/"}}]}), "hostPath"),
-        (json!({"hostPID": true}), "namespace of their node"),
-        (in_context(json!({"seccompProfile": {"type": "Unconfined"}})), "Unconfined"),
-        (in_context(json!({"seLinuxOptions": {"type": "spc_t"}})), "SELinux"),
-        (in_context(json!({"sysctls": [{"name": "kernel.msgmax", "value": "1"}]})), "sysctls"),
-    ];
-    for (fields, error) in pod_fields {
-        assert_pod_is_rejected(cluster, "/spec", fields, error).await?;
-    }
-
-    let container_fields = [
-        (in_context(json!({"privileged": true})), "privileged"),
-        (in_context(json!({"capabilities": {"add": ["NET_ADMIN"]}})), "capabilities"),
-        (json!({"ports": [{"containerPort": 80, "hostPort": 80}]}), "hostPort"),
-        (json!({"livenessProbe": {"tcpSocket": {"host": "192.0.2.1", "port": 80}}}), "name a host"),
-    ];
-    for (fields, error) in container_fields {
-        assert_pod_is_rejected(cluster, "/spec/containers/0", fields, error).await?;
-    }
-    Ok(())
-}
-
-/// Waits until the API server rejects a pod of `shop` that has `fields` at `pointer`.
-async fn assert_pod_is_rejected(
-    cluster: &Cluster,
-    pointer: &str,
-    fields: Value,
-    error: &str,
-) -> Result<()> {
-    let mut pod = json!({
-        "apiVersion": "v1",
-        "kind": "Pod",
-        "metadata": {"name": "escape", "labels": {"kuma.io/sidecar-injection": "disabled"}},
-        "spec": {"containers": [{"name": "app", "image": "app"}]},
-    });
-    let target = pod.pointer_mut(pointer).context("the pod lacks the field")?;
-    for (name, value) in fields.as_object().into_iter().flatten() {
-        target[name] = value.clone();
-    }
-
-    eventually(&format!("a pod with {fields} is rejected"), || async {
-        let create = cluster.sh("kubectl -n shop create --dry-run=server -f -");
-        let output = create.stdin(&pod.to_string()).exits(1).await?;
-        ensure!(output.stderr.contains("higuma-pod-security"), "{output}");
-        ensure!(output.stderr.contains(error), "{output}");
-        Ok(())
-    })
-    .await
 }
 
 /// An application's namespace can reach neither the hosts nor the quotas of the others.

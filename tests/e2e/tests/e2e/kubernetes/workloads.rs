@@ -1,6 +1,6 @@
 //! Injection, discovery and identity, under strict mTLS.
 
-use higuma_e2e::kubernetes::{Cluster, IMAGE, MESH, service};
+use higuma_e2e::kubernetes::{Cluster, IMAGE, MESH, service, without_net_raw};
 use higuma_e2e::*;
 
 use super::HIGUMA;
@@ -241,6 +241,7 @@ async fn deploy_api(cluster: &Cluster) -> Result<()> {
     let probe =
         |action: &str| json!({action: {"port": 2379}, "periodSeconds": 1, "failureThreshold": 100});
     let etcd = json!({"name": "etcd", "image": "etcd:1", "workingDir": "/tmp",
+        "securityContext": without_net_raw(),
         "command": ["etcd", "--listen-client-urls", url, "--advertise-client-urls", url],
         "startupProbe": probe("tcpSocket"), "readinessProbe": probe("grpc")});
     pod["spec"]["containers"].as_array_mut().context("no containers")?.push(etcd);
@@ -300,7 +301,8 @@ async fn check_discovery(cluster: &Cluster) -> Result<()> {
 
 async fn check_injection(cluster: &Cluster) -> Result<()> {
     cluster.sh("kubectl -n shop get pods -l app=web -o yaml").ok().await?.assert_stdout("321Mi");
-    let container = json!({"name": "app", "image": IMAGE, "command": ["wget", "-qO-", "api"]});
+    let container = json!({"name": "app", "image": IMAGE, "command": ["wget", "-qO-", "api"],
+        "securityContext": without_net_raw()});
     let metadata = json!({"labels": {"role": "client"},
         "annotations": {"kuma.io/virtual-probes": "enabled", "kuma.io/sidecar-drain-time": "0s"}});
     let template = json!({"metadata": metadata, "spec": {"restartPolicy": "Never", "containers": [container]}});
@@ -329,6 +331,7 @@ async fn check_injection(cluster: &Cluster) -> Result<()> {
     );
     cluster.on_node(&format!("alias wget='busybox wget'\n{probes}")).await?;
     let absent = json!({"spec": {"containers": [{"name": "a", "image": IMAGE,
+        "securityContext": without_net_raw(),
         "readinessProbe": {"tcpSocket": {"port": 81}, "periodSeconds": 1}}]}});
     cluster
         .run(&format!("kubectl -n shop run absent --image {IMAGE} --overrides '{absent}'"))

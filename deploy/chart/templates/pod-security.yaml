@@ -1,0 +1,119 @@
+{{- /*
+Confines the pods of the namespaces with the label higuma.io/pod-security=baseline, as described in
+docs/guides/kubernetes.md. The objects outlive the release, because those namespaces have no other protection.
+*/ -}}
+{{- define "higuma.confinement" }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: {{ . }}, annotations: {helm.sh/resource-policy: keep}}
+spec:
+  policyName: {{ . }}
+  validationActions: [Deny]
+  matchResources: {namespaceSelector: {matchLabels: {higuma.io/pod-security: baseline}}}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: {{ . }}, annotations: {helm.sh/resource-policy: keep}}
+spec:
+  failurePolicy: Fail
+{{- end }}
+{{- if .Values.podSecurity.enabled }}
+{{- template "higuma.confinement" "higuma-confine-exec" }}
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], operations: [CONNECT], resources: [pods/exec]}
+  validations:
+  - message: commands cannot run in kuma-init, which has NET_ADMIN
+    expression: object.?container.orValue('') != 'kuma-init'
+{{- template "higuma.confinement" "higuma-confine-pods" }}
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [pods, pods/ephemeralcontainers]}
+  matchConditions:
+  # Other updates, such as the removal of a finalizer, must also succeed for a pod that is older than this policy.
+  - name: starts-containers
+    expression: >-
+      request.operation == 'CREATE' || request.?subResource.orValue('') == 'ephemeralcontainers'
+      || object.spec.?initContainers.orValue([]).filter(c, c.name == 'kuma-init').map(c, c.image)
+        != oldObject.spec.?initContainers.orValue([]).filter(c, c.name == 'kuma-init').map(c, c.image)
+  variables:
+  - name: containers
+    expression: >-
+      object.spec.containers + object.spec.?initContainers.orValue([]) + object.spec.?ephemeralContainers.orValue([])
+  - name: contexts
+    expression: >-
+      [object.spec.?securityContext.orValue({})] + variables.containers.map(c, c.?securityContext.orValue({}))
+  - name: repository
+    expression: >-
+      {{ toJson .Values.image.repository }} + ':'
+  validations:
+  - message: pods cannot use the network, process or IPC namespace of their node
+    expression: >-
+      !object.spec.?hostNetwork.orValue(false) && !object.spec.?hostPID.orValue(false) && !object.spec.?hostIPC.orValue(false)
+  - message: pods cannot have hostPath volumes
+    expression: object.spec.?volumes.orValue([]).all(volume, !has(volume.hostPath))
+  - message: containers cannot have a hostPort
+    expression: variables.containers.all(c, c.?ports.orValue([]).all(port, port.?hostPort.orValue(0) == 0))
+  - message: probes and lifecycle hooks cannot name a host
+    expression: >-
+      variables.containers.all(c,
+        [c.?livenessProbe, c.?readinessProbe, c.?startupProbe, c.?lifecycle.?postStart, c.?lifecycle.?preStop].all(handler,
+          handler.?httpGet.?host.orValue('') == '' && handler.?tcpSocket.?host.orValue('') == ''))
+  - message: containers cannot be privileged, run as a host process or unmask /proc
+    expression: >-
+      variables.contexts.all(context,
+        !context.?privileged.orValue(false) && !context.?windowsOptions.?hostProcess.orValue(false)
+        && context.?procMount.orValue('Default') == 'Default')
+  - message: containers can add only the default capabilities, and kuma-init also NET_ADMIN
+    expression: >-
+      variables.containers.all(c, c.?securityContext.?capabilities.?add.orValue([]).all(capability,
+        capability in ['AUDIT_WRITE', 'CHOWN', 'DAC_OVERRIDE', 'FOWNER', 'FSETID', 'KILL', 'MKNOD', 'NET_BIND_SERVICE',
+                       'SETFCAP', 'SETGID', 'SETPCAP', 'SETUID', 'SYS_CHROOT']
+        || capability == 'NET_ADMIN' && c.name == 'kuma-init'))
+  # With either capability, a pod can take another pod's IP address through ARP.
+  - message: containers must have NET_RAW or ALL in securityContext.capabilities.drop
+    expression: >-
+      variables.containers.all(c, c.?securityContext.?capabilities.?drop.orValue([]).exists(capability, capability in ['NET_RAW', 'ALL']))
+  - message: only an init container can be named kuma-init
+    expression: >-
+      (object.spec.containers + object.spec.?ephemeralContainers.orValue([])).all(c, c.name != 'kuma-init')
+  # Any tag is allowed, because injectors of two versions run during an upgrade.
+  - message: kuma-init must have the image and the command that the injector gives it
+    expression: >-
+      variables.containers.all(c, c.name != 'kuma-init' ||
+        c.image.startsWith(variables.repository) && c.image.substring(size(variables.repository)).matches('^[-._a-zA-Z0-9]+(@sha256:[0-9a-f]+)?$')
+        && c.?command.orValue([]) == ['higuma']
+        && c.?args.orValue([]) == ['install', 'transparent-proxy', '--no-persist', '--redirect-ssh'])
+  - message: kuma-init cannot have hooks, probes, devices, a working directory, a restart policy or another path for its termination message
+    expression: >-
+      variables.containers.all(c, c.name != 'kuma-init' ||
+        !has(c.lifecycle) && !has(c.livenessProbe) && !has(c.readinessProbe) && !has(c.startupProbe) && !has(c.volumeDevices)
+        && !has(c.workingDir) && !has(c.restartPolicy) && c.?terminationMessagePath.orValue('') in ['', '/dev/termination-log'])
+  # Kubernetes and the webhooks of cloud providers add their credentials to all containers.
+  - message: kuma-init can have only the injector's variables, and mounts only under /var/run/secrets
+    expression: >-
+      variables.containers.all(c, c.name != 'kuma-init' ||
+        !has(c.envFrom)
+        && c.?env.orValue([]).all(variable, variable.name.matches(
+          '^(HIGUMA_(PROXY_USER|EXCLUDE_[A-Z_]+|NO_INBOUND|NO_DNS|DNS_PORT|ENVOY_LOG_LEVEL|DRAIN_TIME|CONCURRENCY)|(AWS|AZURE)_[A-Z_]+)$'))
+        && c.?volumeMounts.orValue([]).all(mount, mount.mountPath.startsWith('/var/run/secrets/') && !mount.mountPath.contains('..')))
+  - message: seccomp and AppArmor profiles cannot be Unconfined
+    expression: >-
+      variables.contexts.all(context,
+        context.?seccompProfile.?type.orValue('') != 'Unconfined' && context.?appArmorProfile.?type.orValue('') != 'Unconfined')
+      && object.metadata.?annotations.orValue({}).all(key,
+        !key.startsWith('container.apparmor.security.beta.kubernetes.io/') || object.metadata.annotations[key] != 'unconfined')
+  - message: SELinux options can set only a level and a container type
+    expression: >-
+      variables.contexts.all(context,
+        context.?seLinuxOptions.?type.orValue('') in ['', 'container_t', 'container_init_t', 'container_kvm_t', 'container_engine_t']
+        && context.?seLinuxOptions.?user.orValue('') == '' && context.?seLinuxOptions.?role.orValue('') == '')
+  - message: pods can set only the safe sysctls
+    expression: >-
+      object.spec.?securityContext.?sysctls.orValue([]).all(sysctl, sysctl.name in [
+        'kernel.shm_rmid_forced', 'net.ipv4.ip_local_port_range', 'net.ipv4.ip_local_reserved_ports',
+        'net.ipv4.ip_unprivileged_port_start', 'net.ipv4.ping_group_range', 'net.ipv4.tcp_fin_timeout',
+        'net.ipv4.tcp_keepalive_intvl', 'net.ipv4.tcp_keepalive_probes', 'net.ipv4.tcp_keepalive_time',
+        'net.ipv4.tcp_syncookies'])
+{{- end }}

@@ -1,0 +1,126 @@
+//! The chart's admission policies, which confine the pods of a namespace.
+
+use higuma_e2e::kubernetes::{Cluster, IMAGE, without_net_raw};
+use higuma_e2e::*;
+
+const CREATE: &str = "kubectl -n shop create -f -";
+const DRY_RUN: &str = "kubectl -n shop create --dry-run=server -f -";
+
+/// Confines `shop`. The injected pods of the later checks must still be admitted.
+pub(super) async fn check(cluster: &Cluster) -> Result<()> {
+    cluster.run("kubectl label namespace shop higuma.io/pod-security=baseline").await?;
+    check_baseline(cluster).await?;
+    check_new_init_container(cluster).await?;
+    check_existing_init_container(cluster).await
+}
+
+fn in_context(context: Value) -> Value {
+    json!({"securityContext": context})
+}
+
+async fn check_baseline(cluster: &Cluster) -> Result<()> {
+    let pod_fields = [
+        (json!({"volumes": [{"name": "node", "hostPath": {"path": "/"}}]}), "hostPath"),
+        (json!({"hostPID": true}), "namespace of their node"),
+        (in_context(json!({"seccompProfile": {"type": "Unconfined"}})), "Unconfined"),
+        (in_context(json!({"seLinuxOptions": {"type": "spc_t"}})), "SELinux"),
+        (in_context(json!({"sysctls": [{"name": "kernel.msgmax", "value": "1"}]})), "sysctls"),
+    ];
+    for (fields, error) in pod_fields {
+        assert_is_rejected(cluster, "/spec", fields, error).await?;
+    }
+
+    let container_fields = [
+        (in_context(json!({"privileged": true})), "privileged"),
+        (in_context(json!({"capabilities": {"add": ["NET_ADMIN"]}})), "default capabilities"),
+        (in_context(json!({})), "NET_RAW"),
+        (json!({"ports": [{"containerPort": 80, "hostPort": 80}]}), "hostPort"),
+        (json!({"livenessProbe": {"tcpSocket": {"host": "192.0.2.1", "port": 80}}}), "name a host"),
+    ];
+    for (fields, error) in container_fields {
+        assert_is_rejected(cluster, "/spec/containers/0", fields, error).await?;
+    }
+    Ok(())
+}
+
+/// A tenant can write its own `kuma-init`, but cannot make it run other code.
+async fn check_new_init_container(cluster: &Cluster) -> Result<()> {
+    let shell = json!({"exec": {"command": ["sh"]}});
+    let init_fields = [
+        (json!({"image": "app"}), "image and the command"),
+        (json!({"image": "higuma-proxy:5000/app"}), "image and the command"),
+        (json!({"command": ["sh"]}), "image and the command"),
+        (json!({"args": ["dp", "run"]}), "image and the command"),
+        (json!({"restartPolicy": "Always", "startupProbe": shell}), "probes"),
+        (json!({"env": [{"name": "LD_PRELOAD", "value": "/a.so"}]}), "variables"),
+        (json!({"envFrom": [{"configMapRef": {"name": "a"}}]}), "variables"),
+        (json!({"volumeMounts": [{"name": "own", "mountPath": "/usr/sbin"}]}), "mounts"),
+        (
+            json!({"volumeMounts": [{"name": "own", "mountPath": "/var/run/secrets/../../../lib"}]}),
+            "mounts",
+        ),
+    ];
+    for (fields, error) in init_fields {
+        assert_is_rejected(cluster, "/spec/initContainers/0", fields, error).await?;
+    }
+
+    let as_application =
+        json!({"containers": pod()["spec"]["initContainers"], "initContainers": []});
+    assert_is_rejected(cluster, "/spec", as_application, "only an init container").await
+}
+
+async fn check_existing_init_container(cluster: &Cluster) -> Result<()> {
+    cluster.sh(CREATE).stdin(&pod().to_string()).ok().await?;
+    cluster.run("kubectl -n shop label pod escape updated=true").await?;
+
+    let set_image = cluster.sh("kubectl -n shop set image pod/escape kuma-init=app");
+    set_image.exits(1).await?.assert_stderr("image and the command");
+    let exec = cluster.sh("kubectl -n shop exec escape -c kuma-init -- true");
+    exec.exits(1).await?.assert_stderr("commands cannot run in kuma-init");
+
+    cluster.run("kubectl -n shop delete pod escape").await.map(drop)
+}
+
+/// Returns a pod that the policies admit. It is never scheduled.
+fn pod() -> Value {
+    let init = json!({
+        "name": "kuma-init",
+        "image": IMAGE,
+        "command": ["higuma"],
+        "args": ["install", "transparent-proxy", "--no-persist", "--redirect-ssh"],
+        "securityContext": {"capabilities": {"drop": ["ALL"], "add": ["NET_ADMIN"]}},
+    });
+    json!({
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": "escape", "labels": {"kuma.io/sidecar-injection": "disabled"}},
+        "spec": {
+            "schedulerName": "absent",
+            "volumes": [{"name": "own", "emptyDir": {}}],
+            "initContainers": [init],
+            "containers": [{"name": "app", "image": "app", "securityContext": without_net_raw()}],
+        },
+    })
+}
+
+/// Waits until the API server rejects a [`pod`] that has `fields` at `pointer`.
+async fn assert_is_rejected(
+    cluster: &Cluster,
+    pointer: &str,
+    fields: Value,
+    error: &str,
+) -> Result<()> {
+    let mut pod = pod();
+    let target = pod.pointer_mut(pointer).context("the pod lacks the field")?;
+    for (name, value) in fields.as_object().into_iter().flatten() {
+        target[name] = value.clone();
+    }
+
+    eventually(&format!("a pod with {fields} is rejected"), || async {
+        let output = cluster.sh(DRY_RUN).stdin(&pod.to_string()).exits(1).await?;
+        ensure!(output.stderr.contains("higuma-confine-pods"), "{output}");
+        ensure!(output.stderr.contains(error), "{output}");
+        Ok(())
+    })
+    .await
+}
