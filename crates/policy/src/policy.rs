@@ -302,9 +302,12 @@ impl Policy {
     /// For a permission of a namespace, returns the name of the service that it protects.
     pub fn namespaced_permission_target(&self) -> Option<&str> {
         let is_namespaced = self.kind.fail_closed.is_some() && self.role != PolicyRole::System;
-        let is_service =
-            matches!(self.top.kind, TargetKind::MeshService | TargetKind::MeshServiceSubset);
-        self.top.name.as_deref().filter(|_| is_namespaced && is_service)
+        let service = match self.top.kind {
+            TargetKind::MeshService | TargetKind::MeshServiceSubset => self.top.name.as_deref(),
+            TargetKind::MeshSubset => self.top.tags.as_ref()?.get(SERVICE_TAG).map(String::as_str),
+            _ => None,
+        };
+        service.filter(|_| is_namespaced)
     }
 
     /// Returns whether any field of its inbound or outbound configurations has the value `text`.

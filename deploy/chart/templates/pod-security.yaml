@@ -26,6 +26,15 @@ spec:
   validations:
   - message: commands cannot run in kuma-init, which has NET_ADMIN
     expression: object.?container.orValue('') != 'kuma-init'
+{{- template "higuma.confinement" "higuma-confine-services" }}
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [services]}
+  validations:
+  # CVE-2020-8554
+  - message: Services cannot add externalIPs, with which they would draw the traffic to any address
+    expression: >-
+      object.spec.?externalIPs.orValue([]).all(ip, oldObject != null && ip in oldObject.spec.?externalIPs.orValue([]))
 {{- template "higuma.confinement" "higuma-confine-pods" }}
   matchConstraints:
     resourceRules:
@@ -90,14 +99,26 @@ spec:
       variables.containers.all(c, c.name != 'kuma-init' ||
         !has(c.lifecycle) && !has(c.livenessProbe) && !has(c.readinessProbe) && !has(c.startupProbe) && !has(c.volumeDevices)
         && !has(c.workingDir) && !has(c.restartPolicy) && c.?terminationMessagePath.orValue('') in ['', '/dev/termination-log'])
-  # Kubernetes and the webhooks of cloud providers add their credentials to all containers.
-  - message: kuma-init can have only the injector's variables, and mounts only under /var/run/secrets
+  # As another user, it would have no effective capability, and so the pod's other containers could trace it.
+  - message: kuma-init must run as root with only NET_ADMIN, a read-only root file system and no privilege escalation
+    expression: >-
+      variables.containers.all(c, c.name != 'kuma-init' ||
+        c.?securityContext.?runAsUser.orValue(-1) == 0 && c.?securityContext.?capabilities.?add.orValue([]) == ['NET_ADMIN']
+        && c.?securityContext.?readOnlyRootFilesystem.orValue(false) && !c.?securityContext.?allowPrivilegeEscalation.orValue(true))
+  # Kubernetes and the webhooks of cloud providers add their credentials to all containers. No path is within another,
+  # where a symbolic link could redirect the mount.
+  - message: kuma-init can have only the injector's variables, and the mounts of service account tokens
     expression: >-
       variables.containers.all(c, c.name != 'kuma-init' ||
         !has(c.envFrom)
         && c.?env.orValue([]).all(variable, variable.name.matches(
           '^(HIGUMA_(PROXY_USER|EXCLUDE_[A-Z_]+|NO_INBOUND|NO_DNS|DNS_PORT|ENVOY_LOG_LEVEL|DRAIN_TIME|CONCURRENCY)|(AWS|AZURE)_[A-Z_]+)$'))
-        && c.?volumeMounts.orValue([]).all(mount, mount.mountPath.startsWith('/var/run/secrets/') && !mount.mountPath.contains('..')))
+        && c.?volumeMounts.orValue([]).all(mount, mount.mountPath in [
+          '/var/run/secrets/kubernetes.io/serviceaccount', '/var/run/secrets/eks.amazonaws.com/serviceaccount',
+          '/var/run/secrets/pods.eks.amazonaws.com/serviceaccount', '/var/run/secrets/azure/tokens']))
+  - message: pods cannot have a system priority class, with which they would preempt those of other namespaces
+    expression: >-
+      !object.spec.?priorityClassName.orValue('').startsWith('system-')
   - message: seccomp and AppArmor profiles cannot be Unconfined
     expression: >-
       variables.contexts.all(context,

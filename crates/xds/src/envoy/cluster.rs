@@ -275,6 +275,13 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
             ProtocolConfig::HttpProtocolOptions(http1)
         }
     };
+    if let ProtocolConfig::Http2ProtocolOptions(http2) = &mut config
+        && !is_application(plan)
+    {
+        let max_requests = pool.max_requests.unwrap_or(u32::MAX).min(protocol::MAX_REMOTE_REQUESTS);
+        common.max_requests_per_connection = uint32(max_requests);
+        http2.max_outbound_control_frames = uint32(protocol::MAX_REMOTE_CONTROL_FRAMES);
+    }
     if has_http_check(plan) {
         common.max_response_headers_kb = uint32(CHECKED_RESPONSE_KIB);
         if let ProtocolConfig::Http2ProtocolOptions(http2) = &mut config {

@@ -19,9 +19,11 @@ pub(super) const UNLIMITED: u32 = (1 << 31) - 1;
 const MAX_QUEUED_FRAMES: u32 = 1_000_000;
 /// Streams that a client may cancel at once, and per second, on one connection (default: 1,000 and 33).
 const MAX_CANCELLATIONS: u32 = 100_000;
-/// Control frames queued for a server, which can cause them with pings. Each takes about 70 bytes. This leaves room
-/// to cancel a connection's 1,024 streams several times over.
-const MAX_CLIENT_CONTROL_FRAMES: u32 = 5_000;
+/// Control frames queued for a server on another host, which can cause them with pings. Each takes about 70 bytes.
+pub(super) const MAX_REMOTE_CONTROL_FRAMES: u32 = 5_000;
+/// Requests on one connection to such a server. Each can be cancelled with a control frame, and exceeding their limit
+/// would close the connection with the streams of all callers.
+pub(super) const MAX_REMOTE_REQUESTS: u32 = 4_000;
 /// HTTP/2 keepalive between proxies. Requests have no default timeout, so pings must detect a dead
 /// host.
 const PING_INTERVAL_SECS: i64 = 3;
@@ -60,7 +62,7 @@ pub(super) fn http2() -> pb::Http2ProtocolOptions {
         allow_connect: true,
         max_header_field_size_kb: uint32(MAX_HEADER_FIELD_KIB),
         max_outbound_frames: uint32(MAX_QUEUED_FRAMES),
-        max_outbound_control_frames: uint32(MAX_CLIENT_CONTROL_FRAMES),
+        max_outbound_control_frames: uint32(MAX_CANCELLATIONS),
         // One malformed message must not end the other streams of its connection.
         override_stream_error_on_invalid_http_message: boolean(true),
         ..Default::default()
@@ -73,7 +75,6 @@ pub(super) fn http2_server() -> pb::Http2ProtocolOptions {
     let cancellations = Some(UInt64Value { value: MAX_CANCELLATIONS.into() });
     pb::Http2ProtocolOptions {
         max_concurrent_streams: uint32(UNLIMITED),
-        max_outbound_control_frames: uint32(MAX_CANCELLATIONS),
         stream_reset_burst: cancellations,
         stream_reset_rate: cancellations,
         ..http2()

@@ -75,19 +75,18 @@ impl Service {
         let Some(protocol) = externals.iter().map(|external| external.protocol).min() else {
             return;
         };
+        let mut facts = ServiceFacts::clone(&self.facts);
         if self.is_tag() {
+            facts.namespaces = self.namespaces(&externals);
+            facts.zones = facts.namespaces.iter().map(|(_, zone)| zone.clone()).collect();
+
             let ports = externals.iter().flat_map(|it| &it.endpoints).map(|endpoint| endpoint.port);
             self.ports.extend(ports.collect::<BTreeSet<_>>().into_iter().take(MAX_PORTS));
         }
         let tag_sets =
             self.all_tag_sets().filter(|_| !self.settings.uses_egress).cloned().collect();
         let protocol = Some(self.facts.protocol.map_or(protocol, |own| own.min(protocol)));
-        self.facts = Arc::new(ServiceFacts {
-            protocol,
-            externals,
-            tag_sets,
-            ..ServiceFacts::clone(&self.facts)
-        });
+        self.facts = Arc::new(ServiceFacts { protocol, externals, tag_sets, ..facts });
     }
 
     /// Returns the servers whose own addresses lead to the service.

@@ -307,7 +307,7 @@ impl Service {
             egresses: None,
             egress_routes: Mutex::default(),
         };
-        let namespaces = service.namespaces();
+        let namespaces = service.namespaces(&[]);
         let ingresses: usize = service.remotes().map(|remote| remote.addresses.len()).sum();
         let endpoints = service.members.instances.len() + ingresses;
         let is_remote = service.remotes().next().is_some();
@@ -359,14 +359,17 @@ impl Service {
         self.members.sets.keys().map(|tags| &**tags).chain(remote)
     }
 
-    fn namespaces(&self) -> BTreeSet<(String, Arc<str>)> {
+    /// Returns [`ServiceFacts::namespaces`]. The egresses that stand for `externals` have their tags, but no namespace.
+    pub(super) fn namespaces(&self, externals: &[Arc<External>]) -> BTreeSet<(String, Arc<str>)> {
         let local = self.members.sets.keys().map(|tags| (&**tags, &self.settings.zone));
         let remotes = self.members.remotes.values();
         let remote =
             remotes.flat_map(|remote| remote.sets.iter().map(|(tags, _)| (&**tags, &remote.zone)));
         let from_name = Destination::namespace_of(&self.name);
+        let external_tags = BTreeSet::from_iter(externals.iter().map(|external| &external.tags));
         let homes = local.chain(remote).map(|(tags, zone)| {
-            let namespace = from_name.or_else(|| tags.get(NAMESPACE_LABEL).map(String::as_str));
+            let from_tag = tags.get(NAMESPACE_LABEL).filter(|_| !external_tags.contains(tags));
+            let namespace = from_name.or_else(|| from_tag.map(String::as_str));
             (namespace.unwrap_or_default().to_owned(), zone.clone())
         });
         let homes: BTreeSet<_> = homes.collect();

@@ -131,6 +131,7 @@ clusters:
         commonHttpProtocolOptions:
           idleTimeout: 3600s
           maxHeadersCount: 1000
+          maxRequestsPerConnection: 4000
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:

@@ -61,6 +61,7 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
+          maxRequestsPerConnection: 4000
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:
@@ -234,6 +235,7 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
+          maxRequestsPerConnection: 4000
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:
@@ -391,6 +393,7 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
+          maxRequestsPerConnection: 4000
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:

@@ -65,6 +65,7 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
+          maxRequestsPerConnection: 4000
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:
@@ -178,6 +179,7 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
+          maxRequestsPerConnection: 4000
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:

@@ -37,6 +37,7 @@ clusters:
           idleTimeout: 1200s
           maxConnectionDuration: 5s
           maxHeadersCount: 1000
+          maxRequestsPerConnection: 4000
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:
@@ -127,6 +128,7 @@ clusters:
           idleTimeout: 1200s
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
+          maxRequestsPerConnection: 4000
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:

@@ -1162,6 +1162,50 @@ fn only_mirrored_requests_are_limited() {
     assert!(max_requests(SERVICE) > 1_000_000);
 }
 
+/// The callers of an application share its connections, which too many queued frames would close.
+#[test]
+fn cancellations_fit_in_the_control_frames_of_a_cluster() {
+    use envoy_types::pb::envoy::extensions::upstreams::http::v3 as http;
+    use http::http_protocol_options::UpstreamProtocolOptions::ExplicitHttpConfig;
+    use http::http_protocol_options::explicit_http_config::ProtocolConfig::Http2ProtocolOptions;
+
+    struct ConnectionLimits {
+        control_frames: u32,
+        requests: Option<u32>,
+    }
+
+    let mut web = pod(1);
+    web["name"] = "web".into();
+    web["networking"]["inbound"][0]["tags"] =
+        json!({"kuma.io/service": "web", "kuma.io/protocol": "grpc"});
+    web["networking"]["outbound"] = json!([{"port": 9000, "tags": {"kuma.io/service": SERVICE}}]);
+    let config = configure([web]).config;
+
+    let limits = |prefix: &str| {
+        let (_, encoded) =
+            config.clusters.iter().find(|(name, _)| name.starts_with(prefix)).unwrap();
+        let cluster = Cluster::decode(&*encoded.any().value).unwrap();
+        let options = cluster.typed_extension_protocol_options.values().next().unwrap();
+        let options = http::HttpProtocolOptions::decode(&*options.value).unwrap();
+        let Some(ExplicitHttpConfig(explicit)) = options.upstream_protocol_options else {
+            panic!()
+        };
+        let Some(Http2ProtocolOptions(http2)) = explicit.protocol_config else { panic!() };
+
+        let common = options.common_http_protocol_options.unwrap();
+        ConnectionLimits {
+            control_frames: http2.max_outbound_control_frames.unwrap().value,
+            requests: common.max_requests_per_connection.map(|count| count.value),
+        }
+    };
+
+    let remote = limits(SERVICE);
+    assert!(remote.requests.unwrap() < remote.control_frames);
+    let application = limits("application");
+    assert_eq!(application.control_frames, 100_000);
+    assert_eq!(application.requests, None);
+}
+
 #[test]
 fn producer_cannot_accumulate_filter_chains() {
     let mut versions = std::collections::HashMap::new();
@@ -1201,6 +1245,36 @@ fn configure_zone_proxy(kind: Kind, documents: impl IntoIterator<Item = Value>) 
     let world = world([mtls_mesh(), own].into_iter().chain(documents));
     let proxy = Proxy::new(Key::new(kind, "", "edge"), cases::ZONE.into());
     higuma_xds::configure(&world, &proxy, cases::identity())
+}
+
+#[test]
+fn tag_of_an_external_service_gives_a_namespace_no_control() {
+    let tags = json!({"kuma.io/service": "partner", "k8s.kuma.io/namespace": "shop"});
+    let partner = json!({
+        "type": "ExternalService", "mesh": "default", "name": "partner",
+        "tags": tags, "networking": {"address": "192.0.2.1:80"},
+    });
+    let egress = json!({"type": "ZoneEgress", "name": "edge", "networking": {"address": "10.1.0.2", "port": 80}});
+    let from = json!([{"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}}]);
+    let targets = [
+        json!({"kind": "MeshService", "name": "partner"}),
+        json!({"kind": "MeshSubset", "tags": {"kuma.io/service": "partner"}}),
+    ];
+
+    for uses_egress in [false, true] {
+        let mut mesh = mtls_mesh();
+        mesh["routing"] = json!({"zoneEgress": uses_egress});
+        for target in &targets {
+            let deny =
+                policy("MeshTrafficPermission", "deny", json!({"targetRef": target, "from": from}));
+            let world =
+                world([mesh.clone(), partner.clone(), egress.clone(), in_namespace("shop", deny)]);
+
+            let skipped =
+                Vec::from_iter(world.skipped().map(|problem| problem.key.name().to_owned()));
+            assert_eq!(skipped, ["deny"], "{target} with {}", mesh["routing"]);
+        }
+    }
 }
 
 #[test]

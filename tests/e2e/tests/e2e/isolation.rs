@@ -1041,11 +1041,77 @@ async fn ingress_buffers_little_for_a_server_that_does_not_read() -> Result<()> 
     lab.finish()
 }
 
+/// The HTTP/2 frames that the tests send (RFC 9113, section 6).
+#[derive(Clone, Copy)]
+enum Frame {
+    /// A request whose body is still to come.
+    Request {
+        stream: u32,
+    },
+    Cancel {
+        stream: u32,
+    },
+    Settings,
+    Ping,
+}
+
+impl Frame {
+    fn encode(self) -> Vec<u8> {
+        const END_HEADERS: u8 = 4;
+        /// `POST http://a/` in HPACK.
+        const REQUEST: &[u8] = &[0x83, 0x86, 0x84, 1, 1, b'a'];
+        const CANCEL: &[u8] = &[0, 0, 0, 8];
+
+        let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+            let length = u8::try_from(payload.len()).expect("invariant: payloads are short");
+            [&[0, 0, length, kind, flags], &stream.to_be_bytes()[..], payload].concat()
+        };
+        match self {
+            Self::Request { stream } => frame(1, END_HEADERS, stream, REQUEST),
+            Self::Cancel { stream } => frame(3, 0, stream, CANCEL),
+            Self::Settings => frame(4, 0, 0, &[]),
+            Self::Ping => frame(6, 0, 0, &[0; 8]),
+        }
+    }
+}
+
+#[tokio::test]
+async fn burst_of_cancellations_closes_no_connection() -> Result<()> {
+    const BATCHES: u32 = 40;
+    /// Fits in one upstream connection.
+    const BATCH: u32 = 500;
+
+    // The other workers would have no connection yet.
+    let one_worker = Settings::new().flag("--concurrency", 1);
+    let lab = Lab::loopback(one_zone().configure("web-dp", one_worker)).await?;
+    wait_status(&lab, "api", 200).await?;
+    let count = async |node: &str, filter: &str| {
+        anyhow::Ok(lab.envoy_stats(node, filter).await?.values().sum::<u64>())
+    };
+
+    let mut burst = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    burst.extend(Frame::Settings.encode());
+    for batch in 0..BATCHES {
+        let streams = Vec::from_iter((0..BATCH).map(|index| 2 * (batch * BATCH + index) + 1));
+        burst.extend(streams.iter().flat_map(|&stream| Frame::Request { stream }.encode()));
+        burst.extend(streams.iter().flat_map(|&stream| Frame::Cancel { stream }.encode()));
+    }
+    let mut client = lab.upstream("web", "api")?.connect().await?;
+    client.write_all(&burst).await?;
+
+    eventually("the sidecar has read all requests", || async {
+        ensure!(count("web", "downstream_rq_http2_total").await? >= u64::from(BATCHES * BATCH));
+        Ok(())
+    })
+    .await?;
+    wait_status(&lab, "api", 200).await?;
+    assert_eq!(count("web", "outbound_control_flood").await?, 0);
+    assert_eq!(count("api", "outbound_control_flood").await?, 0);
+    lab.finish()
+}
+
 #[tokio::test]
 async fn sidecar_buffers_little_for_a_server_that_floods_it_with_pings() -> Result<()> {
-    const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-    const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-
     let lab = Lab::loopback(one_zone()).await?;
     let address = lab.local("api", port::APP + 1)?;
     let listener = address.listen()?;
@@ -1054,11 +1120,11 @@ async fn sidecar_buffers_little_for_a_server_that_floods_it_with_pings() -> Resu
     let mut client = lab.upstream("web", "partner")?.connect().await?;
     client.write_all(b"GET / HTTP/1.1\r\nHost: partner\r\n\r\n").await?;
     let (mut server, _) = listener.accept().await?;
-    server.write_all(&SETTINGS).await?;
+    server.write_all(&Frame::Settings.encode()).await?;
 
     // The server reads no acknowledgement, so the sidecar eventually disconnects.
     let name = "cluster.partner.upstream_cx_tx_bytes_buffered";
-    while server.write_all(&PING.repeat(1_000)).await.is_ok() {
+    while server.write_all(&Frame::Ping.encode().repeat(1_000)).await.is_ok() {
         let buffered = lab.envoy_stats("web", name).await?[name];
         assert!(buffered <= 128 << 10, "{buffered} bytes are buffered");
     }

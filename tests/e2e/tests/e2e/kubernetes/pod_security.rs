@@ -11,7 +11,8 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     cluster.run("kubectl label namespace shop higuma.io/pod-security=baseline").await?;
     check_baseline(cluster).await?;
     check_new_init_container(cluster).await?;
-    check_existing_init_container(cluster).await
+    check_existing_init_container(cluster).await?;
+    check_external_ips(cluster).await
 }
 
 fn in_context(context: Value) -> Value {
@@ -21,6 +22,7 @@ fn in_context(context: Value) -> Value {
 async fn check_baseline(cluster: &Cluster) -> Result<()> {
     let pod_fields = [
         (json!({"volumes": [{"name": "node", "hostPath": {"path": "/"}}]}), "hostPath"),
+        (json!({"priorityClassName": "system-node-critical"}), "priority class"),
         (json!({"hostPID": true}), "namespace of their node"),
         (in_context(json!({"seccompProfile": {"type": "Unconfined"}})), "Unconfined"),
         (in_context(json!({"seLinuxOptions": {"type": "spc_t"}})), "SELinux"),
@@ -56,12 +58,27 @@ async fn check_new_init_container(cluster: &Cluster) -> Result<()> {
         (json!({"envFrom": [{"configMapRef": {"name": "a"}}]}), "variables"),
         (json!({"volumeMounts": [{"name": "own", "mountPath": "/usr/sbin"}]}), "mounts"),
         (
-            json!({"volumeMounts": [{"name": "own", "mountPath": "/var/run/secrets/../../../lib"}]}),
+            json!({"volumeMounts": [{"name": "own", "mountPath": "/var/run/secrets/azure/tokens/link"}]}),
             "mounts",
         ),
     ];
     for (fields, error) in init_fields {
         assert_is_rejected(cluster, "/spec/initContainers/0", fields, error).await?;
+    }
+
+    let contexts = [
+        json!({"runAsUser": 1000}),
+        json!({"readOnlyRootFilesystem": false}),
+        json!({"allowPrivilegeEscalation": true}),
+    ];
+    for fields in contexts {
+        assert_is_rejected(
+            cluster,
+            "/spec/initContainers/0/securityContext",
+            fields,
+            "must run as",
+        )
+        .await?;
     }
 
     let as_application =
@@ -81,6 +98,14 @@ async fn check_existing_init_container(cluster: &Cluster) -> Result<()> {
     cluster.run("kubectl -n shop delete pod escape").await.map(drop)
 }
 
+async fn check_external_ips(cluster: &Cluster) -> Result<()> {
+    let spec = json!({"ports": [{"port": 80}], "externalIPs": ["192.0.2.1"]});
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "escape"}, "spec": spec});
+    let output = cluster.sh(DRY_RUN).stdin(&service.to_string()).exits(1).await?;
+    output.assert_stderr("cannot add externalIPs");
+    Ok(())
+}
+
 /// Returns a pod that the policies admit. It is never scheduled.
 fn pod() -> Value {
     let init = json!({
@@ -88,7 +113,12 @@ fn pod() -> Value {
         "image": IMAGE,
         "command": ["higuma"],
         "args": ["install", "transparent-proxy", "--no-persist", "--redirect-ssh"],
-        "securityContext": {"capabilities": {"drop": ["ALL"], "add": ["NET_ADMIN"]}},
+        "securityContext": {
+            "runAsUser": 0,
+            "readOnlyRootFilesystem": true,
+            "allowPrivilegeEscalation": false,
+            "capabilities": {"drop": ["ALL"], "add": ["NET_ADMIN"]},
+        },
     });
     json!({
         "apiVersion": "v1",
