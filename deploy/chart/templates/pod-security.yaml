@@ -1,5 +1,5 @@
 {{- /*
-Confines the pods of the namespaces with the label higuma.io/pod-security=baseline, as described in
+Confines the pods of the namespaces with the label higuma.io/pod-security, as described in
 docs/guides/kubernetes.md. The objects outlive the release, because those namespaces have no other protection.
 */ -}}
 {{- define "higuma.confinement" }}
@@ -10,7 +10,8 @@ metadata: {name: {{ . }}, annotations: {helm.sh/resource-policy: keep}}
 spec:
   policyName: {{ . }}
   validationActions: [Deny]
-  matchResources: {namespaceSelector: {matchLabels: {higuma.io/pod-security: baseline}}}
+  # A misspelled value must not leave a namespace unconfined.
+  matchResources: {namespaceSelector: {matchExpressions: [{key: higuma.io/pod-security, operator: Exists}]}}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -119,6 +120,10 @@ spec:
   - message: pods cannot have a system priority class, with which they would preempt those of other namespaces
     expression: >-
       !object.spec.?priorityClassName.orValue('').startsWith('system-')
+  - message: a required podAntiAffinity cannot select other namespaces, whose pods it would keep from being scheduled
+    expression: >-
+      object.spec.?affinity.?podAntiAffinity.?requiredDuringSchedulingIgnoredDuringExecution.orValue([]).all(term,
+        !has(term.namespaceSelector) && term.?namespaces.orValue([]).all(name, name == request.namespace))
   - message: seccomp and AppArmor profiles cannot be Unconfined
     expression: >-
       variables.contexts.all(context,

@@ -20,7 +20,15 @@ fn in_context(context: Value) -> Value {
 }
 
 async fn check_baseline(cluster: &Cluster) -> Result<()> {
+    let anti_affinity = |field: &str, namespaces: Value| {
+        let term =
+            json!({"topologyKey": "kubernetes.io/os", "labelSelector": {}, field: namespaces});
+        let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": [term]});
+        json!({"affinity": {"podAntiAffinity": required}})
+    };
     let pod_fields = [
+        (anti_affinity("namespaces", json!(["kuma-system"])), "podAntiAffinity"),
+        (anti_affinity("namespaceSelector", json!({})), "podAntiAffinity"),
         (json!({"volumes": [{"name": "node", "hostPath": {"path": "/"}}]}), "hostPath"),
         (json!({"priorityClassName": "system-node-critical"}), "priority class"),
         (json!({"hostPID": true}), "namespace of their node"),
