@@ -8,6 +8,7 @@
 //!                 report ──► progress, in memory ──► REST
 //! ```
 
+mod cost;
 mod drain;
 mod insights;
 mod leases;
@@ -35,9 +36,9 @@ use higuma_kds::inbox::{
 use higuma_kds::{Hello, StreamState, ZoneQueries};
 use higuma_model::spec::Zone;
 use higuma_model::{
-    Admission, ApplyRejection, Audience, Check, ClusterId, Document, Key, Kind, Labels, Operation,
-    Owner, Precondition, QuotaScope, Quotas, Rejection, RequestId, Resource, Role, Snapshot,
-    SyncBatch, Timestamp, Transaction, WriteOptions, ZoneRevocations, change_cost,
+    Admission, ApplyRejection, Check, ClusterId, Document, Key, Kind, Labels, Operation, Owner,
+    Precondition, QuotaScope, Quotas, Rejection, RequestId, Role, Snapshot, SyncBatch, Timestamp,
+    Transaction, WriteOptions, ZoneRevocations,
 };
 use higuma_serve::Throttle;
 use higuma_store::{Consistency, Store, WriteError};
@@ -56,9 +57,6 @@ pub(crate) use streams::{OpenStreams, supporting_zone_cas};
 
 /// Maximum attempts for a write that races with another node. A retry sees the other write.
 const MAX_ATTEMPTS: u32 = 3;
-
-/// How many times less it costs to store a zone's resource if no other zone has to process it.
-const UNSHARED_DISCOUNT: usize = 8;
 
 /// The state that a node keeps about zones, and its KDS callbacks.
 #[derive(Clone)]
@@ -93,12 +91,7 @@ impl ZoneRegistry {
 
     /// Charges a batch to its zone's rate of changes.
     fn charge(&self, zone: &str, batch: &SyncBatch) {
-        let cost = |resource: &Resource| match resource.audience {
-            Audience::None => resource.size() / UNSHARED_DISCOUNT,
-            _ => resource.size(),
-        };
-        let removals = batch.removed.iter().map(|key| key.mesh().len() + key.name().len());
-        let changes = change_cost(batch.upserts.iter().map(cost).chain(removals).sum());
+        let changes = cost::changes(batch);
         self.throttle.charge(zone, changes, self.quotas.changes_per_minute(QuotaScope::Zone, zone));
     }
 

@@ -3,6 +3,10 @@ Confines the pods of the namespaces with the label higuma.io/pod-security, as de
 docs/guides/kubernetes.md. The objects outlive the release, because those namespaces have no other protection.
 */ -}}
 {{- define "higuma.confinement" }}
+{{- template "higuma.confinementBinding" . }}
+{{- template "higuma.confinementPolicy" . }}
+{{- end }}
+{{- define "higuma.confinementBinding" }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -12,6 +16,8 @@ spec:
   validationActions: [Deny]
   # A misspelled value must not leave a namespace unconfined.
   matchResources: {namespaceSelector: {matchExpressions: [{key: higuma.io/pod-security, operator: Exists}]}}
+{{- end }}
+{{- define "higuma.confinementPolicy" }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -36,6 +42,21 @@ spec:
   - message: Services cannot add externalIPs, with which they would draw the traffic to any address
     expression: >-
       object.spec.?externalIPs.orValue([]).all(ip, oldObject != null && ip in oldObject.spec.?externalIPs.orValue([]))
+{{- /* The API server's error for a missing quota shows only the policy's name. */}}
+{{- template "higuma.confinementBinding" "higuma-confine-require-resourcequota-named-tenant" }}
+  paramRef: {name: tenant, parameterNotFoundAction: Deny}
+{{- template "higuma.confinementPolicy" "higuma-confine-require-resourcequota-named-tenant" }}
+  paramKind: {apiVersion: v1, kind: ResourceQuota}
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}
+  validations:
+  # Otherwise the namespace's pods can take the place of a control plane that restarts.
+  - message: the ResourceQuota named tenant must limit pods, requests.cpu and requests.memory, and cannot have scopes
+    expression: >-
+      !has(params.spec.scopes) && !has(params.spec.scopeSelector)
+      && [['pods', 'count/pods'], ['cpu', 'requests.cpu'], ['memory', 'requests.memory']].all(names,
+        names.exists(name, name in params.spec.?hard.orValue({})))
 {{- template "higuma.confinement" "higuma-confine-pods" }}
   matchConstraints:
     resourceRules:

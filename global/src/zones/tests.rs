@@ -8,7 +8,7 @@ use higuma_kds::inbox::{ClientInbox, Laggard, ZoneReport};
 use higuma_kds::wire::Direction;
 use higuma_kds::{Client, ClientState, client};
 use higuma_model::spec::ZoneInsight;
-use higuma_model::{ClusterId, KindSpec, Loopback, Upstream, hashed_name, testing};
+use higuma_model::{ClusterId, KindSpec, Loopback, Resource, Upstream, hashed_name, testing};
 use higuma_rest::{Api, BuiltinAuthority, Slots};
 use higuma_serve::Peer;
 use higuma_serve::axum::body::Body;

@@ -23,8 +23,12 @@ pub(crate) fn retain_allowed_services(zone: &Zone, resource: &Resource) -> Optio
     let mut ingress: ZoneIngress = resource.decode().ok()?;
     let before = ingress.available_services.len();
     ingress.available_services.retain(|service| zone.may_serve(&service.mesh));
+    if ingress.available_services.len() == before {
+        return None;
+    }
+
     let spec = canonical_spec(&ingress).ok()?;
-    (ingress.available_services.len() < before).then(|| Resource { spec, ..resource.clone() })
+    Some(Resource { spec, ..resource.clone() })
 }
 
 #[cfg(test)]

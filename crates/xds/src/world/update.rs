@@ -11,13 +11,16 @@ use higuma_model::vip::is_mesh_name;
 use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError};
 use higuma_policy::NAMESPACE_LABEL;
 
-use super::affected::{self, Affected};
+use super::affected::{self, Affected, ServiceKey};
 use super::available::ingress_services;
 use super::refresh::{Stale, StaleMeshes};
 use super::scope::bounded_callers;
 use super::service::{Instance, MAX_PORTS, RemoteEndpoints, protocol_of};
 use super::{Ingress, World};
 use crate::proxy::Problem;
+
+/// The endpoints that one ingress offers, by mesh and service.
+type OfferedEndpoints = BTreeMap<ServiceKey, Arc<RemoteEndpoints>>;
 
 /// The part of an update that concerns one mesh.
 #[derive(Default)]
@@ -161,11 +164,22 @@ impl World {
         stale: &mut StaleMeshes,
     ) -> Result<(), Problem> {
         self.untrack_hosts(key);
-        if let Some(previous) = self.ingresses.remove(key) {
-            self.remove_remote_endpoints(&previous, stale);
-        }
-        let Some(resource) = resource else { return Ok(()) };
+        let previous = self.ingresses.remove(key);
+        let result = resource.map(|resource| self.insert_ingress(resource)).transpose();
 
+        let offered = match &result {
+            Ok(Some(ingress)) => self.offered_endpoints(ingress),
+            Ok(None) | Err(_) => OfferedEndpoints::new(),
+        };
+        if let Some(previous) = previous {
+            self.remove_withdrawn_endpoints(&previous, &offered, stale);
+        }
+        self.set_remote_endpoints(offered, stale);
+        result.map(drop)
+    }
+
+    fn insert_ingress(&mut self, resource: &Resource) -> Result<Arc<Ingress>, Problem> {
+        let key = &resource.key;
         let spec = decode::<ZoneIngress>(resource)?;
         let zone = if spec.zone.is_empty() { self.zone.clone() } else { spec.zone.as_str().into() };
         self.track_host(key, &spec.networking.advertised_address);
@@ -174,9 +188,9 @@ impl World {
         }
 
         let ingress = Ingress { zone, key: key.clone(), spec, silent: resource.is_silent() };
-        self.add_remote_endpoints(&ingress, stale);
-        self.ingresses.insert(key.clone(), Arc::new(ingress));
-        Ok(())
+        let ingress = Arc::new(ingress);
+        self.ingresses.insert(key.clone(), ingress.clone());
+        Ok(ingress)
     }
 
     fn set_vip(
@@ -394,16 +408,21 @@ impl World {
         self.set_problems(key, problems);
     }
 
-    /// Adds the services available through another zone's ingress.
-    fn add_remote_endpoints(&mut self, ingress: &Ingress, stale: &mut StaleMeshes) {
+    /// Returns the services available through another zone's ingress, or records why it is unusable.
+    fn offered_endpoints(&mut self, ingress: &Ingress) -> OfferedEndpoints {
+        let mut offered = OfferedEndpoints::new();
         let zone = ingress.zone.clone();
         let (addresses, port) = match self.advertised_address(ingress) {
             Ok(resolved) => resolved,
-            Err(problem) => return self.set_problems(&ingress.key, vec![problem]),
+            Err(problem) => {
+                self.set_problems(&ingress.key, vec![problem]);
+                return offered;
+            }
         };
         if zone == self.zone {
-            return;
+            return offered;
         }
+
         for ((mesh, service), offers) in ingress_services(ingress) {
             if !self.coverage.includes(&mesh) {
                 continue;
@@ -434,8 +453,22 @@ impl World {
                 other_identities: Vec::new(),
                 sets,
             });
+            offered.insert((mesh, service), remote);
+        }
+        offered
+    }
+
+    /// Stores the endpoints that have changed. An ingress lists all services of its zone, and most changes concern one.
+    fn set_remote_endpoints(&mut self, offered: OfferedEndpoints, stale: &mut StaleMeshes) {
+        for ((mesh, service), remote) in offered {
+            let members = self.meshes.get(&mesh).and_then(|world| world.members.get(&service));
+            let stored = members.and_then(|members| members.remotes.get(&remote.ingress));
+            if stored == Some(&remote) {
+                continue;
+            }
+
             self.meshes.entry(mesh.clone()).or_default().update_members(&service, |members| {
-                members.remotes.insert(ingress.key.clone(), remote);
+                members.remotes.insert(remote.ingress.clone(), remote);
             });
             stale.mesh(&mesh).services.insert(service);
         }
@@ -446,15 +479,27 @@ impl World {
         self.zone_statuses.insert(zone.into(), status);
         let ingresses = self.ingresses.values().filter(|ingress| *ingress.zone == *zone);
         for ingress in ingresses.cloned().collect::<Vec<_>>() {
-            self.add_remote_endpoints(&ingress, stale);
+            let offered = self.offered_endpoints(&ingress);
+            self.set_remote_endpoints(offered, stale);
         }
     }
 
-    fn remove_remote_endpoints(&mut self, ingress: &Ingress, stale: &mut StaleMeshes) {
-        for (mesh, service) in ingress_services(ingress).into_keys() {
+    /// Removes the endpoints of the `previous` version of an ingress that are no longer `offered`.
+    fn remove_withdrawn_endpoints(
+        &mut self,
+        previous: &Ingress,
+        offered: &OfferedEndpoints,
+        stale: &mut StaleMeshes,
+    ) {
+        if previous.zone == self.zone {
+            return;
+        }
+
+        let services = ingress_services(previous).into_keys();
+        for (mesh, service) in services.filter(|service| !offered.contains_key(service)) {
             if let Some(world) = self.meshes.get_mut(&mesh) {
                 world.update_members(&service, |members| {
-                    members.remotes.remove(&ingress.key);
+                    members.remotes.remove(&previous.key);
                 });
             }
             stale.mesh(&mesh).services.insert(service);
@@ -474,4 +519,33 @@ pub(super) fn ignored(error: SpecDecodeError) -> Problem {
 
 pub(super) fn decode<T: KindSpec>(resource: &Resource) -> Result<T, Problem> {
     resource.decode().map_err(ignored)
+}
+
+#[cfg(test)]
+mod tests {
+    use higuma_model::Loopback;
+    use higuma_model::testing::{snapshot, zone_ingress};
+
+    use super::*;
+
+    /// Returns another zone's ingress, with a service for each number of instances.
+    fn ingress(instances: &[u32], version: u64) -> Resource {
+        let mut ingress = zone_ingress("west-1").zone("west").advertised("192.0.2.1", 10001);
+        for (number, count) in instances.iter().enumerate() {
+            let service = format!("s{number}");
+            ingress = ingress.available("default", &[("kuma.io/service", &service)], *count);
+        }
+        ingress.resource(Owner::zone("west"), version)
+    }
+
+    #[test]
+    fn change_of_an_ingress_rebuilds_only_the_changed_services() {
+        let before = snapshot([ingress(&[1, 1, 1, 1], 1)]);
+        let mut world = World::new("east", Loopback::Denied, &before);
+
+        let delta = Delta { upserts: vec![ingress(&[1, 2, 1], 2).into()], removed: Vec::new() };
+        let update = world.index_shared(&delta);
+        let stale = &update.meshes["default"].stale.services;
+        assert_eq!(Vec::from_iter(stale.iter().map(|service| &**service)), ["s1", "s3"]);
+    }
 }

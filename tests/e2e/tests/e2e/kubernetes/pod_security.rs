@@ -9,10 +9,30 @@ const DRY_RUN: &str = "kubectl -n shop create --dry-run=server -f -";
 /// Confines `shop`. The injected pods of the later checks must still be admitted.
 pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     cluster.run("kubectl label namespace shop higuma.io/pod-security=baseline").await?;
+    check_quota(cluster).await?;
     check_baseline(cluster).await?;
     check_new_init_container(cluster).await?;
     check_existing_init_container(cluster).await?;
     check_external_ips(cluster).await
+}
+
+async fn check_quota(cluster: &Cluster) -> Result<()> {
+    let limits = json!([{"type": "Container", "defaultRequest": {"cpu": "1m", "memory": "1Mi"}}]);
+    let range = json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "tenant"}, "spec": {"limits": limits}});
+    cluster.sh(CREATE).stdin(&range.to_string()).ok().await?;
+    wait_for_rejection(cluster, &pod(), "require-resourcequota-named-tenant").await?;
+
+    cluster
+        .run("kubectl -n shop create quota tenant --hard=pods=100,requests.memory=100Gi")
+        .await?;
+    wait_for_rejection(cluster, &pod(), "must limit pods, requests.cpu").await?;
+
+    let patch = json!({"spec": {"hard": {"requests.cpu": "100"}}});
+    cluster.run(&format!("kubectl -n shop patch quota tenant -p '{patch}'")).await?;
+    eventually("a pod within the quota is admitted", || async {
+        cluster.sh(DRY_RUN).stdin(&pod().to_string()).ok().await.map(drop)
+    })
+    .await
 }
 
 fn in_context(context: Value) -> Value {
@@ -153,10 +173,13 @@ async fn assert_is_rejected(
     for (name, value) in fields.as_object().into_iter().flatten() {
         target[name] = value.clone();
     }
+    wait_for_rejection(cluster, &pod, error).await
+}
 
-    eventually(&format!("a pod with {fields} is rejected"), || async {
+async fn wait_for_rejection(cluster: &Cluster, pod: &Value, error: &str) -> Result<()> {
+    eventually(&format!("{pod} is rejected"), || async {
         let output = cluster.sh(DRY_RUN).stdin(&pod.to_string()).exits(1).await?;
-        ensure!(output.stderr.contains("higuma-confine-pods"), "{output}");
+        ensure!(output.stderr.contains("higuma-confine-"), "{output}");
         ensure!(output.stderr.contains(error), "{output}");
         Ok(())
     })
