@@ -69,6 +69,9 @@ sidecar:
 podSecurity:
   # Confine the pods of the namespaces with the label higuma.io/pod-security=baseline. Requires Kubernetes 1.30.
   enabled: false
+  # Run the chart's pods beside tenants, who can then keep them from restarting, instead of on the nodes with the label
+  # and the taint higuma.io/dedicated.
+  sharedNodes: false
 
 ingress:
   enabled: false

@@ -31,7 +31,19 @@ app.kubernetes.io/name: higuma, app.kubernetes.io/component: {{ . }}
         seccompProfile: {type: RuntimeDefault}
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       nodeSelector: {{ toJson .Values.controlPlane.nodeSelector }}
+      {{- if and .Values.podSecurity.enabled (not .Values.podSecurity.sharedNodes) }}
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms: [{matchExpressions: [{key: higuma.io/dedicated, operator: Exists}]}]
+      tolerations:
+        - {key: higuma.io/dedicated, operator: Exists}
+        {{- range .Values.controlPlane.tolerations }}
+        - {{ toJson . }}
+        {{- end }}
+      {{- else }}
       tolerations: {{ toJson .Values.controlPlane.tolerations }}
+      {{- end }}
       priorityClassName: {{ toJson .Values.controlPlane.priorityClassName }}
 {{- end -}}
 

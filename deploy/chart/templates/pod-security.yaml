@@ -26,6 +26,64 @@ spec:
   failurePolicy: Fail
 {{- end }}
 {{- if .Values.podSecurity.enabled }}
+{{- if not .Values.podSecurity.sharedNodes }}
+{{- with lookup "v1" "Node" "" "" }}
+{{- $isReserved := false }}
+{{- range $node := .items }}
+{{- if index $node.metadata.labels "higuma.io/dedicated" }}
+{{- $isReserved = false }}
+{{- range $node.spec.taints }}
+{{- if and (eq .key "higuma.io/dedicated") (ne .effect "PreferNoSchedule") }}
+{{- $isReserved = true }}
+{{- end }}
+{{- end }}
+{{- if not $isReserved }}
+{{- fail (printf "tenants can still use a dedicated node: run `kubectl taint node %s higuma.io/dedicated:NoSchedule`" $node.metadata.name) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if not $isReserved }}
+{{- fail "podSecurity.enabled needs nodes that tenants cannot fill: give them the label higuma.io/dedicated=true and the taint higuma.io/dedicated:NoSchedule, or accept the risk with podSecurity.sharedNodes=true" }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- template "higuma.confinement" "higuma-confine-scheduling" }}
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [pods]}
+  validations:
+  - message: pods cannot bypass the scheduler with nodeName
+    expression: oldObject != null || object.spec.?nodeName.orValue('') == ''
+  - message: pods cannot tolerate all taints, or the taint higuma.io/dedicated
+    expression: >-
+      object.spec.?tolerations.orValue([]).all(toleration,
+        !(toleration.?key.orValue('') in ['', 'higuma.io/dedicated'])
+        || oldObject != null && toleration in oldObject.spec.?tolerations.orValue([]))
+  - message: terminationGracePeriodSeconds must be at least 1, so that a pod counts toward its quota until it has stopped
+    expression: oldObject != null || object.spec.?terminationGracePeriodSeconds.orValue(1) > 0
+{{- /* A pod that is deleted by force can keep running, with its IP address, outside of every quota. */}}
+{{- template "higuma.confinement" "higuma-confine-deletion" }}
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], operations: [DELETE], resources: [pods]}
+  validations:
+  - message: only a user who may delete the pods of all namespaces can override the grace period of a running pod
+    expression: >-
+      !has(request.options.gracePeriodSeconds)
+      || request.options.gracePeriodSeconds == oldObject.spec.terminationGracePeriodSeconds
+      || oldObject.spec.?nodeName.orValue('') == ''
+      || oldObject.status.?phase.orValue('') in ['Succeeded', 'Failed']
+      || 'system:nodes' in request.userInfo.groups
+      || authorizer.group('').resource('pods').check('delete').allowed()
+{{- template "higuma.confinement" "higuma-confine-eviction" }}
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods/eviction]}
+  validations:
+  - message: only a user who may evict the pods of all namespaces can override the grace period
+    expression: >-
+      !object.?deleteOptions.?gracePeriodSeconds.hasValue()
+      || authorizer.group('').resource('pods').subresource('eviction').check('create').allowed()
 {{- template "higuma.confinement" "higuma-confine-exec" }}
   matchConstraints:
     resourceRules:
@@ -51,11 +109,11 @@ spec:
     resourceRules:
     - {apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}
   validations:
-  # Otherwise the namespace's pods can take the place of a control plane that restarts.
-  - message: the ResourceQuota named tenant must limit pods, requests.cpu and requests.memory, and cannot have scopes
+  # Unlike count/pods, the resource pods omits those that outlive their grace period.
+  - message: the ResourceQuota named tenant must limit count/pods, requests.cpu and requests.memory, and cannot have scopes
     expression: >-
       !has(params.spec.scopes) && !has(params.spec.scopeSelector)
-      && [['pods', 'count/pods'], ['cpu', 'requests.cpu'], ['memory', 'requests.memory']].all(names,
+      && [['count/pods'], ['cpu', 'requests.cpu'], ['memory', 'requests.memory']].all(names,
         names.exists(name, name in params.spec.?hard.orValue({})))
 {{- template "higuma.confinement" "higuma-confine-pods" }}
   matchConstraints:

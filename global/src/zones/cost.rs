@@ -5,9 +5,9 @@ use higuma_model::{Audience, Kind, Resource, SyncBatch, change_cost};
 /// How many times less it costs to store a zone's resource if no other zone has to process it.
 const UNSHARED_DISCOUNT: usize = 8;
 
-/// Every other zone converts and indexes a whole ingress before it gets to a later change of any mesh. That takes as
-/// long for each value as for this many bytes of a policy.
-const BYTES_PER_INGRESS_VALUE: usize = 64;
+/// Every other zone converts and indexes a whole ingress before it gets to a later change of any mesh. Its many small
+/// values take several times as long as the same bytes of a policy.
+const BYTES_PER_INGRESS_VALUE: usize = 32;
 
 /// Returns the number of changes that a batch counts as.
 pub(super) fn changes(batch: &SyncBatch) -> u64 {
@@ -55,6 +55,6 @@ mod tests {
     #[test]
     fn only_large_ingresses_are_rewritten_slowly() {
         assert!(rewrites_per_minute(100) >= 600);
-        assert!(rewrites_per_minute(10_000) <= 12);
+        assert!(rewrites_per_minute(10_000) <= 24);
     }
 }

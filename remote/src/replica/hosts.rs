@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use higuma_dns::{HostAddresses, HostResolver, LookupError};
-use higuma_model::printable;
+use higuma_model::{Kind, printable};
 use higuma_xds::{Hosts, World};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -24,6 +24,10 @@ const MAX_LOOKUPS: usize = 32;
 /// Time to wait for the first answers at startup. Without them, proxies would receive empty
 /// endpoint lists.
 const INITIAL_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// After a name of an ingress has changed, the next lookup waits this long for each tag set that its zone offers behind
+/// DNS names. All meshes wait while those are indexed again, and no quota covers a zone's name server.
+const DELAY_PER_TAG_SET: Duration = Duration::from_micros(500);
 
 /// Bounds on the TTL of a cached answer. A failed lookup is retried after the minimum.
 #[derive(Debug, Clone, Copy)]
@@ -106,6 +110,20 @@ struct HostEntry {
     due: Option<Instant>,
     is_failing: bool,
     owners: BTreeSet<NameOwner>,
+    /// The least time from a changed answer to the next lookup.
+    change_delay: Duration,
+}
+
+impl HostEntry {
+    fn new(due: Instant) -> Self {
+        Self {
+            ips: None,
+            due: Some(due),
+            is_failing: false,
+            owners: BTreeSet::new(),
+            change_delay: Duration::ZERO,
+        }
+    }
 }
 
 /// A mesh and one of its services, or the ingresses and one of their zones. The numbers last until the next update.
@@ -127,6 +145,25 @@ impl HostCache {
         // Also reports the names that did not fit.
         self.track(&wanted, now);
         self.assign_owners(world);
+        self.assign_change_delays(world);
+    }
+
+    /// Gives each name the delay of its smallest user, so that a zone cannot slow a name by using it too.
+    fn assign_change_delays(&mut self, world: &World) {
+        let tag_sets = world.tag_sets_behind_dns_names();
+        let mut delays = BTreeMap::<&str, Duration>::new();
+        for (proxy, name) in world.dns_name_users() {
+            let zone = world.dns_name_owner(proxy).filter(|_| proxy.kind() == Kind::ZoneIngress);
+            let count = zone.and_then(|zone| tag_sets.get(zone)).copied().unwrap_or(0);
+            let delay = DELAY_PER_TAG_SET * u32::try_from(count).unwrap_or(u32::MAX);
+
+            let shortest = delays.entry(name).or_insert(delay);
+            *shortest = delay.min(*shortest);
+        }
+
+        for (name, entry) in &mut self.by_name {
+            entry.change_delay = delays.get(&**name).copied().unwrap_or_default();
+        }
     }
 
     fn assign_owners(&mut self, world: &World) {
@@ -156,10 +193,7 @@ impl HostCache {
                 skipped += 1;
                 continue;
             }
-            self.by_name.insert(
-                name.clone(),
-                HostEntry { ips: None, due: Some(now), is_failing: false, owners: BTreeSet::new() },
-            );
+            self.by_name.insert(name.clone(), HostEntry::new(now));
         }
         if skipped > self.skipped {
             tracing::error!(
@@ -206,11 +240,15 @@ impl HostCache {
         let Some(entry) = self.by_name.get_mut(host) else { return };
         let wait = match answer {
             Ok(HostAddresses { ips, ttl }) => {
+                let mut wait = ttl.clamp(bounds.min, bounds.max);
+                if entry.ips.as_ref().is_some_and(|previous| *previous != ips) {
+                    wait = wait.max(entry.change_delay);
+                }
                 if entry.ips.as_ref() != Some(&ips) {
                     tracing::info!(host, ?ips, "proxy DNS name resolved to new addresses");
                 }
                 (entry.ips, entry.is_failing) = (Some(ips), false);
-                ttl.clamp(bounds.min, bounds.max)
+                wait
             }
             Err(error) => {
                 if !std::mem::replace(&mut entry.is_failing, true) {

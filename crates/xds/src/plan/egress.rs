@@ -13,7 +13,7 @@ use std::time::Duration;
 use higuma_meter::Steps;
 use higuma_model::hostname::MAX_FILTERED_ADDRESSES;
 use higuma_model::spec::Tags;
-use higuma_model::{Key, Kind, Metric, QuotaScope, quota_remedy};
+use higuma_model::{Key, Kind, Metric, QuotaScope, fair_order, quota_remedy};
 use higuma_policy::kinds::MESH_LOAD_BALANCING_STRATEGY;
 use higuma_policy::plan::{
     Access, ClusterSettings, HealthCheck, RoutePlan, TlsParams, UNDELIVERED_HEADER,
@@ -25,6 +25,7 @@ use higuma_policy::{
 
 use super::costs::CLUSTER_BYTES;
 use super::inbound::{route_to, routes};
+use super::ingress::ROUTE_BYTES;
 use super::{
     Address, Authorization, ClusterPlan, Direction, Discovery, EgressChain, FilterKind, FilterPlan,
     Handler, HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan, RouteTable, WholeProxy,
@@ -149,6 +150,13 @@ struct External {
     chain_bytes: u64,
 }
 
+/// What one mesh can have of routes to other zones. They must not displace its external services, so they have the same
+/// quota again.
+struct RemoteShare<'a> {
+    budget: RouteBudget,
+    omitted: BTreeSet<&'a str>,
+}
+
 /// What one mesh adds to the listener.
 #[derive(Default)]
 struct ListenerShare {
@@ -255,12 +263,14 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
 
         let shared_snis = shared_snis(mesh);
         let mut externals = Vec::new();
-        let mut budget = RouteBudget::default();
+        let RemoteShare { mut budget, omitted } = egress.share_remote_routes(name, mesh);
         let mut steps =
             SelectionSteps { with_producers: SELECTION_STEPS, without_producers: SELECTION_STEPS };
         for service in mesh.services().filter(|service| service.leaves_zone()) {
             let selection = steps.select(mesh, service, &policies);
-            egress.add_remote(mesh, service, &selection, &shared_snis, &mut budget);
+            if !omitted.contains(&*service.name) {
+                egress.add_remote(mesh, service, &selection, &shared_snis, &mut budget);
+            }
             if service.facts.externals.is_empty() {
                 continue;
             }
@@ -290,8 +300,11 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
 
         egress.report_skipped(name, mesh, &steps);
         if budget.is_exhausted() {
-            let message = "other zones have too many subsets, so the egress may send a call to a zone that \
-                lacks its subset: use fewer tags";
+            let message = format!(
+                "other zones have too many subsets, so the egress may send a call to a zone that \
+                 lacks its subset: use fewer tags, or else {}",
+                quota_remedy(QuotaScope::Mesh, name, Metric::ProxyMemory)
+            );
             egress.plan.report(Problem::new(&Key::mesh_resource(name), message));
         }
     }
@@ -405,6 +418,31 @@ impl Egress<'_> {
         for policy in mesh.policies.values().filter(|policy| steps.may_have_skipped(policy)) {
             self.plan.report(Problem::skipped(&policy_key(name, policy.name()), message));
         }
+    }
+
+    /// Divides a mesh's quota among the routes to other zones. Whole services come first, and their owners take turns.
+    fn share_remote_routes<'m>(&mut self, name: &str, mesh: &'m MeshWorld) -> RemoteShare<'m> {
+        let limit = self.limit(name);
+        let max_routes = usize::try_from(limit / ROUTE_BYTES).unwrap_or(usize::MAX);
+        let remote = mesh.services().filter(|service| service.facts.is_remote);
+        let services = Vec::from_iter(remote.map(|service| &*service.name));
+        let budget = RouteBudget::new(max_routes.saturating_sub(services.len()));
+        if services.len() <= max_routes {
+            return RemoteShare { budget, omitted: BTreeSet::new() };
+        }
+
+        let world = self.world;
+        let services = fair_order(services, 1, |service| (world.owner_of(name, service), 1));
+        let omitted = &services[max_routes..];
+        let message = format!(
+            "the egress omits {} services of other zones, such as {}, because they would take more than {limit} \
+             bytes there: give those zones fewer services, or else {}",
+            omitted.len(),
+            omitted[0],
+            quota_remedy(QuotaScope::Mesh, name, Metric::ProxyMemory)
+        );
+        self.plan.report(Problem::skipped(&Key::mesh_resource(name), message));
+        RemoteShare { budget, omitted: omitted.iter().copied().collect() }
     }
 
     fn add_remote(

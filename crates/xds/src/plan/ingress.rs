@@ -14,7 +14,7 @@ use crate::proxy::{Problem, Proxy};
 use crate::world::{Demand, Ingress, SniRoute, VipClaim, World};
 
 /// Estimates of Envoy's memory for the cluster of a route, and for each byte of the listener.
-const ROUTE_BYTES: u64 = 48 << 10;
+pub(super) const ROUTE_BYTES: u64 = 48 << 10;
 const LISTENER_WEIGHT: u64 = 32;
 /// An upper bound on a matcher or a filter chain, without its names and patterns.
 const MATCHER_BYTES: usize = 256;

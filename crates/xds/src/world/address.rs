@@ -1,6 +1,7 @@
 //! Validation and DNS resolution of advertised addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -24,6 +25,12 @@ pub(crate) enum AddressError {
     Unresolved(String),
     #[error("{text:?} {reason}")]
     NotRoutable { text: String, reason: &'static str },
+}
+
+/// Returns the position of an address in an order that differs for each `name`. The first few then rarely change when
+/// another address comes or goes (rendezvous hashing).
+pub(super) fn rank(name: &str, address: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((name, address))
 }
 
 impl World {
@@ -58,6 +65,17 @@ impl World {
             Some(ingress) => Some(&ingress.zone),
             None => self.meshes.get(key.mesh())?.dataplanes.get(key)?.services().next(),
         }
+    }
+
+    /// Returns the number of tag sets that are indexed again if the DNS names of all ingresses of each zone change.
+    pub fn tag_sets_behind_dns_names(&self) -> BTreeMap<&str, usize> {
+        let mut by_zone = BTreeMap::<&str, usize>::new();
+        for ingress in self.ingresses.values() {
+            if ingress.spec.networking.advertised_address.parse::<IpAddr>().is_err() {
+                *by_zone.entry(&ingress.zone).or_default() += ingress.spec.available_services.len();
+            }
+        }
+        by_zone
     }
 
     /// Returns the DNS results received so far.

@@ -8,6 +8,7 @@ use higuma_model::{Key, Resource};
 use higuma_policy::services::ServiceKind;
 use higuma_policy::{Tags, subset_tags};
 
+use super::address::rank;
 use super::refresh::StaleMeshes;
 use super::service::{Health, Service};
 use super::sni_routes::{Fallback, SniRoute, all_subsets, subsets_by_sni};
@@ -118,8 +119,12 @@ impl Service {
     ) -> Arc<[Arc<SniRoute>]> {
         let remote_sets = Vec::from_iter(remote_sets(self));
         let full = Vec::from_iter(remote_sets.iter().map(|set| set.tags));
-        let request =
-            RouteRequest { preference: preference.clone(), detail: budget.detail(self, &full) };
+        let detail = budget.detail(self, &full);
+        let request = RouteRequest {
+            preference: preference.clone(),
+            detail,
+            max_ingresses: budget.max_ingresses(self, &full, detail),
+        };
 
         let mut cached = self.egress_routes.lock().unwrap_or_else(PoisonError::into_inner);
         cached.take_if(|(known, _)| *known != request);
@@ -133,7 +138,11 @@ impl Service {
                 let (sni, tags) = (Arc::<str>::from(sni), &sets[0]);
                 let matching =
                     Vec::from_iter(index.matching(tags).map(|position| remote_sets[position]));
-                let localities = ingresses_of(self, tags, &matching, preference.as_ref());
+                let mut localities = ingresses_of(self, tags, &matching, preference.as_ref());
+                for ingresses in localities.values_mut() {
+                    keep_sample(ingresses, request.max_ingresses, &sni);
+                }
+
                 let endpoints = Endpoints {
                     failover_threshold: preference.as_ref().map(|it| it.locality.threshold),
                     ..Endpoints::new(sni.clone(), localities)
@@ -152,7 +161,7 @@ impl Service {
         };
 
         let (_, routes) = cached.get_or_insert_with(build);
-        budget.subsets += routes.len().saturating_sub(1);
+        budget.record(routes);
         routes.clone()
     }
 
@@ -199,6 +208,23 @@ impl Service {
 pub(super) struct RouteRequest {
     preference: Option<Preference>,
     detail: Detail,
+    /// For each zone and priority.
+    max_ingresses: usize,
+}
+
+/// Keeps up to `limit` of a zone's ingresses, which then have the weight of all. Each route prefers other ones.
+fn keep_sample(ingresses: &mut Vec<Endpoint>, limit: usize, sni: &str) {
+    if ingresses.len() <= limit {
+        return;
+    }
+
+    let total: u64 = ingresses.iter().map(|ingress| ingress.weight).sum();
+    ingresses.sort_by_cached_key(|ingress| rank(sni, (ingress.address, ingress.port)));
+    ingresses.truncate(limit);
+    ingresses.shrink_to_fit();
+    for ingress in ingresses {
+        ingress.weight = total / limit as u64;
+    }
 }
 
 /// The subsets of a service that have their own route at an egress.
@@ -211,44 +237,85 @@ enum Detail {
     },
 }
 
-/// What the routes of one mesh have taken at an egress. Other zones decide how many tags there are.
-#[derive(Default)]
+/// What the routes of one mesh have taken at an egress. Other zones decide how many tags and ingresses there are.
 pub(crate) struct RouteBudget {
+    max_subsets: usize,
     subsets: usize,
     /// Comparisons of a subset with a tag set.
     comparisons: usize,
+    endpoints: usize,
 }
 
 impl RouteBudget {
     const COMPARISONS_PER_MESH: usize = 8 << 20;
     const COMPARISONS_PER_SERVICE: usize = 256 << 10;
 
-    /// A mesh can have the first number of any subsets, and then zone-specific ones up to the second.
+    /// A mesh can have this many of any subsets. Further ones must be zone-specific.
     const ANY_SUBSETS: usize = 8192;
-    const ZONE_SPECIFIC_SUBSETS: usize = 32_768;
-    /// The zone-specific subsets of one service until then, and afterwards.
+    /// The zone-specific subsets of one service while the mesh has room, and afterwards.
     const SUBSETS_PER_SERVICE: usize = 4096;
     const GUARANTEED_SUBSETS: usize = 4;
 
+    /// Beyond this many endpoints of a mesh, each further route gets only a few ingresses of each zone.
+    const ENDPOINTS_PER_MESH: usize = 32_768;
+    const GUARANTEED_INGRESSES: usize = 3;
+
+    /// Creates the budget of a mesh whose quota has room for the routes of `max_subsets`.
+    pub(crate) fn new(max_subsets: usize) -> Self {
+        Self { max_subsets, subsets: 0, comparisons: 0, endpoints: 0 }
+    }
+
     fn detail(&mut self, service: &Service, full: &[&Tags]) -> Detail {
-        let subsets =
-            service.subset_tags().count() + full.iter().map(|tags| tags.len()).sum::<usize>();
+        let subsets = Self::count_subsets(service, full);
         let comparisons = subsets * full.len();
+        // Leave room for zone-specific subsets, without which calls can fail.
+        let any_subsets = Self::ANY_SUBSETS.min(self.max_subsets / 4 * 3);
         if comparisons <= Self::COMPARISONS_PER_SERVICE
             && self.comparisons + comparisons <= Self::COMPARISONS_PER_MESH
-            && self.subsets + subsets <= Self::ANY_SUBSETS
+            && self.subsets + subsets <= any_subsets
         {
             self.comparisons += comparisons;
             return Detail::AllSubsets;
         }
 
-        let limit =
-            if self.is_exhausted() { Self::GUARANTEED_SUBSETS } else { Self::SUBSETS_PER_SERVICE };
-        Detail::ZoneSpecific { limit }
+        let zones = BTreeSet::from_iter(service.remotes().map(|remote| &remote.zone));
+        if zones.len() <= 1 {
+            return Detail::ZoneSpecific { limit: 0 };
+        }
+
+        let room = self.max_subsets.saturating_sub(self.subsets);
+        let limit = room.clamp(Self::GUARANTEED_SUBSETS, Self::SUBSETS_PER_SERVICE);
+        // The cached routes of a small service then do not depend on what the others have taken.
+        Detail::ZoneSpecific { limit: limit.min(subsets + full.len()) }
+    }
+
+    /// Returns an upper bound on the subsets of a service with these `full` tag sets.
+    fn count_subsets(service: &Service, full: &[&Tags]) -> usize {
+        service.subset_tags().count() + full.iter().map(|tags| tags.len()).sum::<usize>()
+    }
+
+    /// Returns how many ingresses of each zone the routes of a service can have.
+    fn max_ingresses(&self, service: &Service, full: &[&Tags], detail: Detail) -> usize {
+        let routes = match detail {
+            Detail::AllSubsets => Self::count_subsets(service, full),
+            Detail::ZoneSpecific { limit } => 1 + limit,
+        };
+        let addresses: usize = service.remotes().map(|remote| remote.addresses.len()).sum();
+        if self.endpoints + routes * addresses <= Self::ENDPOINTS_PER_MESH {
+            return usize::MAX;
+        }
+        Self::GUARANTEED_INGRESSES
+    }
+
+    fn record(&mut self, routes: &[Arc<SniRoute>]) {
+        self.subsets += routes.len().saturating_sub(1);
+        for route in routes {
+            self.endpoints += route.endpoints.localities.values().map(Vec::len).sum::<usize>();
+        }
     }
 
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.subsets >= Self::ZONE_SPECIFIC_SUBSETS
+        self.subsets > 0 && self.subsets >= self.max_subsets
     }
 }
 

@@ -22,13 +22,21 @@ impl<'a> ServiceOwner<'a> {
 
 impl World {
     pub(crate) fn owner_of<'a>(&'a self, mesh: &str, service: &'a str) -> ServiceOwner<'a> {
-        let Some(facts) = self.mesh(mesh).and_then(|mesh| mesh.facts(service)) else {
+        let Some(indexed) = self.mesh(mesh).and_then(|mesh| mesh.service(service)) else {
             return ServiceOwner::from_name(service);
         };
+        let facts = &indexed.facts;
         if !facts.zones.contains(&self.zone)
             && let Some(zone) = facts.zones.first()
         {
             return ServiceOwner::OtherZone(zone);
+        }
+        // The facts name no zone for a service without a namespace.
+        if indexed.is_tag()
+            && indexed.members.instances.is_empty()
+            && let Some(remote) = indexed.remotes().next()
+        {
+            return ServiceOwner::OtherZone(&remote.zone);
         }
 
         match facts.namespaces.iter().find(|(_, zone)| *zone == self.zone) {

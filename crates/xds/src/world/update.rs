@@ -11,6 +11,7 @@ use higuma_model::vip::is_mesh_name;
 use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError};
 use higuma_policy::NAMESPACE_LABEL;
 
+use super::address::rank;
 use super::affected::{self, Affected, ServiceKey};
 use super::available::ingress_services;
 use super::refresh::{Stale, StaleMeshes};
@@ -18,6 +19,9 @@ use super::scope::bounded_callers;
 use super::service::{Instance, MAX_PORTS, RemoteEndpoints, protocol_of};
 use super::{Ingress, World};
 use crate::proxy::Problem;
+
+/// Bounds the services of an ingress times the addresses of its DNS name. Each service gets a sample of those.
+const ENDPOINTS_PER_INGRESS: usize = 16_384;
 
 /// The endpoints that one ingress offers, by mesh and service.
 type OfferedEndpoints = BTreeMap<ServiceKey, Arc<RemoteEndpoints>>;
@@ -423,7 +427,9 @@ impl World {
             return offered;
         }
 
-        for ((mesh, service), offers) in ingress_services(ingress) {
+        let services = ingress_services(ingress);
+        let max_addresses = (ENDPOINTS_PER_INGRESS / services.len().max(1)).max(1);
+        for ((mesh, service), offers) in services {
             if !self.coverage.includes(&mesh) {
                 continue;
             }
@@ -444,7 +450,7 @@ impl World {
                 ingress: ingress.key.clone(),
                 zone: zone.clone(),
                 status: self.zone_statuses.get(&zone).copied().unwrap_or_default(),
-                addresses: addresses.clone(),
+                addresses: sample(&addresses, max_addresses, &service),
                 port,
                 silent: ingress.silent,
                 ports: ports.into_iter().take(MAX_PORTS).copied().collect(),
@@ -511,6 +517,17 @@ impl World {
             self.problems.insert(key.clone(), problems.into());
         }
     }
+}
+
+/// Returns up to `limit` of the addresses of an ingress.
+fn sample(addresses: &[IpAddr], limit: usize, service: &str) -> Vec<IpAddr> {
+    let mut ranked = addresses.to_vec();
+    if ranked.len() <= limit {
+        return ranked;
+    }
+
+    ranked.sort_by_cached_key(|address| rank(service, address));
+    ranked[..limit].to_vec()
 }
 
 pub(super) fn ignored(error: SpecDecodeError) -> Problem {

@@ -204,3 +204,33 @@ fn unanswered_names_of_one_service_do_not_starve_another() {
     assert_eq!(names.next_due(Instant::now()).as_deref(), Some("evil-0.example.com"));
     assert_eq!(names.next_due(Instant::now()).as_deref(), Some("web-1.example.com"));
 }
+
+#[test]
+fn name_of_large_ingresses_changes_less_often() {
+    let ingress = |zone: &str, number: usize, services: usize| {
+        let mut ingress = zone_ingress(&format!("{zone}-{number}"))
+            .zone(zone)
+            .advertised(&format!("{zone}.example.com"), 10_001);
+        for service in 0..services {
+            ingress = ingress.available("", &[("kuma.io/service", &format!("s{service}"))], 1);
+        }
+        ingress.resource(Owner::zone(zone), 1)
+    };
+    let large = (0..10).map(|number| ingress("west", number, 4000));
+    let state = snapshot(large.chain([ingress("north", 0, 4000)]));
+
+    let mut names = HostCache::default();
+    names.update(&World::new("east", Loopback::Denied, &state));
+    let mut seconds_after = |host: &str, ip: [u8; 4]| {
+        let before = Instant::now();
+        let answer = HostAddresses { ips: vec![ip.into()], ttl: Duration::ZERO };
+        names.record_answer(host, Ok(answer), TTL_BOUNDS);
+        (names.by_name[host].due.unwrap() - before).as_secs()
+    };
+
+    for (host, after_change) in [("west.example.com", 20), ("north.example.com", 5)] {
+        assert_eq!(seconds_after(host, [192, 0, 2, 1]), 5);
+        assert_eq!(seconds_after(host, [192, 0, 2, 2]), after_change);
+        assert_eq!(seconds_after(host, [192, 0, 2, 2]), 5);
+    }
+}

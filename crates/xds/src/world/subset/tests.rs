@@ -208,7 +208,7 @@ fn egress_tells_apart_only_the_zones_of_a_service_with_too_many_tags() {
         );
         let world = World::new("east", Loopback::Denied, &state);
 
-        let mut budget = egress::RouteBudget::default();
+        let mut budget = egress::RouteBudget::new(usize::MAX);
         world.mesh("default").unwrap().service("api").unwrap().egress_routes(None, &mut budget)
     };
     assert!(routes(100, None).len() > 100);

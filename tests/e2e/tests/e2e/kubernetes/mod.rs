@@ -25,12 +25,7 @@ async fn with_cluster(test: impl AsyncFnOnce(&Cluster) -> Result<()>) -> Result<
 async fn standalone_zone_runs_workloads() -> Result<()> {
     require!(Kubernetes, Binary("curl"));
     with_cluster(async |cluster| {
-        cluster
-            .run(
-                "helm install higuma deploy/chart -n kuma-system --create-namespace --wait \
-                 --set podSecurity.enabled=true",
-            )
-            .await?;
+        pod_security::install(cluster).await?;
         cluster.wait_for("kubectl get mesh default", "True").await?;
         cluster.apply("mesh.yaml", MESH).await?;
         cluster.namespace("shop").await?;

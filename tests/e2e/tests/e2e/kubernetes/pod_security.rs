@@ -5,6 +5,20 @@ use higuma_e2e::*;
 
 const CREATE: &str = "kubectl -n shop create -f -";
 const DRY_RUN: &str = "kubectl -n shop create --dry-run=server -f -";
+const AS_TENANT: &str = "kubectl --as tenant -n shop";
+
+/// Installs the chart on the cluster's only node, which is then dedicated until [`check`] has run.
+pub(super) async fn install(cluster: &Cluster) -> Result<()> {
+    let install = "helm install higuma deploy/chart -n kuma-system --create-namespace --wait \
+                   --set podSecurity.enabled=true";
+    cluster.sh(install).exits(1).await?.assert_stderr("needs nodes that tenants cannot fill");
+
+    cluster.run("kubectl label nodes --all higuma.io/dedicated=true").await?;
+    cluster.sh(install).exits(1).await?.assert_stderr("kubectl taint node");
+
+    cluster.run("kubectl taint nodes --all higuma.io/dedicated:NoSchedule").await?;
+    cluster.run(install).await.map(drop)
+}
 
 /// Confines `shop`. The injected pods of the later checks must still be admitted.
 pub(super) async fn check(cluster: &Cluster) -> Result<()> {
@@ -13,7 +27,65 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     check_baseline(cluster).await?;
     check_new_init_container(cluster).await?;
     check_existing_init_container(cluster).await?;
-    check_external_ips(cluster).await
+    check_external_ips(cluster).await?;
+
+    cluster
+        .run("kubectl -n shop create rolebinding confined --clusterrole admin --user tenant")
+        .await?;
+    check_dedicated_node(cluster).await?;
+    check_deletion(cluster).await?;
+    cluster.run("kubectl -n shop delete rolebinding confined").await.map(drop)
+}
+
+/// Leaves the pod `escape` scheduled, and the node open to all pods.
+async fn check_dedicated_node(cluster: &Cluster) -> Result<()> {
+    let tolerating = |toleration: Value| json!({"tolerations": [toleration]});
+    let pod_fields = [
+        (tolerating(json!({"operator": "Exists"})), "cannot tolerate"),
+        (tolerating(json!({"key": "higuma.io/dedicated"})), "cannot tolerate"),
+        (json!({"nodeName": "any"}), "nodeName"),
+    ];
+    for (fields, error) in pod_fields {
+        assert_is_rejected(cluster, "/spec", fields, error).await?;
+    }
+
+    let mut pod = pod();
+    pod["spec"]["schedulerName"] = "default-scheduler".into();
+    cluster.sh(CREATE).stdin(&pod.to_string()).ok().await?;
+    cluster.wait_for("kubectl -n shop get pod escape -o yaml", "untolerated taint").await?;
+
+    let patch =
+        json!([{"op": "add", "path": "/spec/tolerations/-", "value": {"operator": "Exists"}}]);
+    let patch = format!("{AS_TENANT} patch pod escape --type json -p '{patch}'");
+    cluster.sh(&patch).exits(1).await?.assert_stderr("cannot tolerate");
+
+    cluster.run("kubectl taint nodes --all higuma.io/dedicated-").await?;
+    cluster.wait_for("kubectl -n shop get pod escape -o yaml", "nodeName").await.map(drop)
+}
+
+/// A pod whose object is deleted by force could keep running outside of the quota.
+async fn check_deletion(cluster: &Cluster) -> Result<()> {
+    let no_grace = json!({"terminationGracePeriodSeconds": 0});
+    assert_is_rejected(cluster, "/spec", no_grace, "at least 1").await?;
+
+    for flags in ["--force", "--now", "--grace-period=900"] {
+        let delete = format!("{AS_TENANT} delete pod escape {flags}");
+        cluster.sh(&delete).exits(1).await?.assert_stderr("override the grace period");
+    }
+
+    let eviction = json!({
+        "apiVersion": "policy/v1",
+        "kind": "Eviction",
+        "metadata": {"name": "escape"},
+        "deleteOptions": {"gracePeriodSeconds": 0},
+    });
+    let evict =
+        format!("{AS_TENANT} create --raw /api/v1/namespaces/shop/pods/escape/eviction -f -");
+    let output = cluster.sh(&evict).stdin(&eviction.to_string()).exits(1).await?;
+    output.assert_stderr("override the grace period");
+
+    cluster.run("kubectl -n shop delete pod escape --force --dry-run=server").await?;
+    cluster.run(&format!("{AS_TENANT} delete pod escape")).await.map(drop)
 }
 
 async fn check_quota(cluster: &Cluster) -> Result<()> {
@@ -23,9 +95,9 @@ async fn check_quota(cluster: &Cluster) -> Result<()> {
     wait_for_rejection(cluster, &pod(), "require-resourcequota-named-tenant").await?;
 
     cluster
-        .run("kubectl -n shop create quota tenant --hard=pods=100,requests.memory=100Gi")
+        .run("kubectl -n shop create quota tenant --hard=count/pods=100,requests.memory=100Gi")
         .await?;
-    wait_for_rejection(cluster, &pod(), "must limit pods, requests.cpu").await?;
+    wait_for_rejection(cluster, &pod(), "must limit count/pods, requests.cpu").await?;
 
     let patch = json!({"spec": {"hard": {"requests.cpu": "100"}}});
     cluster.run(&format!("kubectl -n shop patch quota tenant -p '{patch}'")).await?;

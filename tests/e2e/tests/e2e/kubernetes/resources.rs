@@ -71,7 +71,7 @@ pub(super) async fn check_validation(cluster: &Cluster) -> Result<()> {
     check_nesting_limit(cluster).await?;
     cluster.sh("kubectl delete mesh default").exits(1).await?.assert_stderr("disable-mtls");
     let upgrade = "helm upgrade higuma deploy/chart -n kuma-system --reuse-values";
-    let resize = format!("{upgrade} --set controlPlane.replicas=3");
+    let resize = format!("{upgrade} --set controlPlane.replicas=3,podSecurity.sharedNodes=true");
     cluster.sh(&resize).exits(1).await?.assert_stderr("cannot become zone default with replicas=3");
     let mut orphan = timeout("orphan", "1s");
     orphan["metadata"]["labels"] = json!({"kuma.io/mesh": "absent"});
