@@ -35,7 +35,7 @@ app.kubernetes.io/name: higuma, app.kubernetes.io/component: {{ . }}
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            nodeSelectorTerms: [{matchExpressions: [{key: higuma.io/dedicated, operator: Exists}]}]
+            nodeSelectorTerms: [{matchExpressions: [{key: higuma.io/dedicated, operator: In, values: ["true"]}]}]
       tolerations:
         - {key: higuma.io/dedicated, operator: Exists}
         {{- range .Values.controlPlane.tolerations }}

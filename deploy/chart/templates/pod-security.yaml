@@ -30,7 +30,7 @@ spec:
 {{- with lookup "v1" "Node" "" "" }}
 {{- $isReserved := false }}
 {{- range $node := .items }}
-{{- if index $node.metadata.labels "higuma.io/dedicated" }}
+{{- if eq (toJson (index $node.metadata.labels "higuma.io/dedicated")) (toJson "true") }}
 {{- $isReserved = false }}
 {{- range $node.spec.taints }}
 {{- if and (eq .key "higuma.io/dedicated") (ne .effect "PreferNoSchedule") }}
@@ -147,8 +147,13 @@ spec:
   - message: probes and lifecycle hooks cannot name a host
     expression: >-
       variables.containers.all(c,
-        [c.?livenessProbe, c.?readinessProbe, c.?startupProbe, c.?lifecycle.?postStart, c.?lifecycle.?preStop].all(handler,
+        [c.?livenessProbe, c.?readinessProbe, c.?startupProbe, c.?lifecycle.?preStop].all(handler,
           handler.?httpGet.?host.orValue('') == '' && handler.?tcpSocket.?host.orValue('') == ''))
+  # The kubelet waits for either before it stops a deleted pod, which then runs outside of every quota.
+  - message: containers cannot have a postStart hook, or a probe with its own terminationGracePeriodSeconds
+    expression: >-
+      variables.containers.all(c, !c.?lifecycle.?postStart.hasValue()
+        && [c.?livenessProbe, c.?startupProbe].all(probe, !probe.?terminationGracePeriodSeconds.hasValue()))
   - message: containers cannot be privileged, run as a host process or unmask /proc
     expression: >-
       variables.contexts.all(context,

@@ -266,7 +266,9 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
         let RemoteShare { mut budget, omitted } = egress.share_remote_routes(name, mesh);
         let mut steps =
             SelectionSteps { with_producers: SELECTION_STEPS, without_producers: SELECTION_STEPS };
-        for service in mesh.services().filter(|service| service.leaves_zone()) {
+        let mut services = Vec::from_iter(mesh.services().filter(|service| service.leaves_zone()));
+        services.sort_by_cached_key(|service| world.has_lost_host_name(name, &service.name));
+        for service in services {
             let selection = steps.select(mesh, service, &policies);
             if !omitted.contains(&*service.name) {
                 egress.add_remote(mesh, service, &selection, &shared_snis, &mut budget);
@@ -445,6 +447,13 @@ impl Egress<'_> {
         RemoteShare { budget, omitted: omitted.iter().copied().collect() }
     }
 
+    /// Returns whether an earlier service has the same SNI. Envoy ignores case.
+    fn has_taken_sni(&self, service: &Service) -> bool {
+        let sni = names::sni(&service.settings.mesh, &service.name, &Tags::new());
+        let is_remote_tag = service.is_tag() && service.facts.is_remote;
+        is_remote_tag && self.passthrough.contains_key(&*sni.to_ascii_lowercase())
+    }
+
     fn add_remote(
         &mut self,
         mesh: &MeshWorld,
@@ -453,6 +462,15 @@ impl Egress<'_> {
         shared_snis: &BTreeSet<String>,
         budget: &mut RouteBudget,
     ) {
+        if self.has_taken_sni(service) {
+            let message = format!(
+                "service {:?} of other zones gets no traffic through the egress: its name differs from another only in case",
+                service.name
+            );
+            self.plan.report(Problem::new(&Key::mesh_resource(&service.settings.mesh), message));
+            return;
+        }
+
         let cx = Context { mesh: &mesh.context, services: mesh };
         let strategies =
             selection.without(|policy| policy.name().kind != MESH_LOAD_BALANCING_STRATEGY.name);

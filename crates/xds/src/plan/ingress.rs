@@ -11,7 +11,7 @@ use super::{Address, ClusterPlan, Direction, Handler, ListenerPlan, ProxyPlan};
 use crate::cache::Shared;
 use crate::names;
 use crate::proxy::{Problem, Proxy};
-use crate::world::{Demand, Ingress, SniRoute, VipClaim, World};
+use crate::world::{Demand, Ingress, SniRoute, World};
 
 /// Estimates of Envoy's memory for the cluster of a route, and for each byte of the listener.
 pub(super) const ROUTE_BYTES: u64 = 48 << 10;
@@ -95,11 +95,7 @@ fn collect_sni_routes<'a>(world: &'a World, plan: &mut ProxyPlan) -> Vec<Entry<'
     // Without mTLS, whatever follows a client's SNI would reach the application.
     for (mesh, mesh_world) in world.meshes().filter(|(_, mesh)| mesh.mtls.takes_tls) {
         let mut services: Vec<_> = mesh_world.services().collect();
-        services.sort_by_key(|service| {
-            world
-                .vip_claims(mesh, &service.name)
-                .any(|(_, claim)| matches!(claim, VipClaim::TakenBy(_)))
-        });
+        services.sort_by_key(|service| world.has_lost_host_name(mesh, &service.name));
 
         let mut routes = Vec::new();
         for service in services {

@@ -136,8 +136,10 @@ impl Service {
             let index = TagIndex::new(&full);
             let routes = subsets_by_sni(self, subsets, &index).into_iter().map(|(sni, sets)| {
                 let (sni, tags) = (Arc::<str>::from(sni), &sets[0]);
-                let matching =
-                    Vec::from_iter(index.matching(tags).map(|position| remote_sets[position]));
+                // Subsets that differ only in case share the route.
+                let positions =
+                    BTreeSet::from_iter(sets.iter().flat_map(|set| index.matching(set)));
+                let matching = Vec::from_iter(positions.into_iter().map(|at| remote_sets[at]));
                 let mut localities = ingresses_of(self, tags, &matching, preference.as_ref());
                 for ingresses in localities.values_mut() {
                     keep_sample(ingresses, request.max_ingresses, &sni);
@@ -241,6 +243,8 @@ enum Detail {
 pub(crate) struct RouteBudget {
     max_subsets: usize,
     subsets: usize,
+    /// The subsets that policies select, as far as they did not fit in `max_subsets`.
+    reserved_subsets: usize,
     /// Comparisons of a subset with a tag set.
     comparisons: usize,
     endpoints: usize,
@@ -255,6 +259,8 @@ impl RouteBudget {
     /// The zone-specific subsets of one service while the mesh has room, and afterwards.
     const SUBSETS_PER_SERVICE: usize = 4096;
     const GUARANTEED_SUBSETS: usize = 4;
+    /// The reserve for the subsets that policies select, which unused ones must not displace.
+    const RESERVED_SUBSETS: usize = 8192;
 
     /// Beyond this many endpoints of a mesh, each further route gets only a few ingresses of each zone.
     const ENDPOINTS_PER_MESH: usize = 32_768;
@@ -262,7 +268,7 @@ impl RouteBudget {
 
     /// Creates the budget of a mesh whose quota has room for the routes of `max_subsets`.
     pub(crate) fn new(max_subsets: usize) -> Self {
-        Self { max_subsets, subsets: 0, comparisons: 0, endpoints: 0 }
+        Self { max_subsets, subsets: 0, reserved_subsets: 0, comparisons: 0, endpoints: 0 }
     }
 
     fn detail(&mut self, service: &Service, full: &[&Tags]) -> Detail {
@@ -284,7 +290,14 @@ impl RouteBudget {
         }
 
         let room = self.max_subsets.saturating_sub(self.subsets);
-        let limit = room.clamp(Self::GUARANTEED_SUBSETS, Self::SUBSETS_PER_SERVICE);
+        let share = room.clamp(Self::GUARANTEED_SUBSETS, Self::SUBSETS_PER_SERVICE);
+
+        let selected = service.subset_tags().filter(|tags| !tags.is_empty()).count();
+        let from_reserve =
+            selected.saturating_sub(share).min(Self::RESERVED_SUBSETS - self.reserved_subsets);
+        self.reserved_subsets += from_reserve;
+
+        let limit = share + from_reserve;
         // The cached routes of a small service then do not depend on what the others have taken.
         Detail::ZoneSpecific { limit: limit.min(subsets + full.len()) }
     }

@@ -294,6 +294,12 @@ impl World {
         })
     }
 
+    /// Returns whether another service of the mesh owns one of this service's host names. If their names differ only in
+    /// case, that one also gets their SNI, so a new service cannot take over existing traffic.
+    pub(crate) fn has_lost_host_name(&self, mesh: &str, service: &str) -> bool {
+        self.vip_claims(mesh, service).any(|(_, claim)| matches!(claim, VipClaim::TakenBy(_)))
+    }
+
     /// Returns the problems of one resource.
     pub fn problems_for(&self, key: &Key) -> &[Problem] {
         self.problems.get(key).map_or(&[], |problems| problems)

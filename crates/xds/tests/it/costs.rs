@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 
 use envoy_types::pb::envoy::config::cluster::v3::Cluster;
-use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use envoy_types::pb::envoy::config::listener::v3::Listener;
 use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 use envoy_types::pb::google::rpc::Status;
 use higuma_meter::{Limits, Steps};
-use higuma_model::{Account, Delta, Key, Kind, Loopback, Owner, QuotaScope, Quotas, testing};
+use higuma_model::{Account, Delta, Key, Kind, Loopback, Owner, QuotaScope, Quotas};
 use higuma_xds::{
-    Footprint, Hosts, Impact, Proxy, ProxyConfig, Reduction, ResourceType, Session, Versions,
-    World, ZoneIndex,
+    Footprint, Impact, Proxy, ProxyConfig, Reduction, ResourceType, Session, Versions, World,
+    ZoneIndex,
 };
 use prost::Message as _;
 use serde_json::{Value, json};
@@ -1621,79 +1620,4 @@ fn subsets_of_routes_displace_no_health_check_at_the_egress() {
 
     let pay = egress.config.clusters["external|pay{mesh=default}|"].any();
     assert_eq!(Cluster::decode(&*pay.value).unwrap().health_checks.len(), 1);
-}
-
-/// A zone whose ingresses each offer the same services, under a DNS name with 16 addresses.
-struct OtherZone {
-    name: &'static str,
-    ingresses: u8,
-    services: usize,
-}
-
-/// Configures the egress of a mesh with this `proxy-memory` quota.
-fn configure_egress_for(zones: &[OtherZone], quota: &str) -> ProxyConfig {
-    let networking = json!({"address": "10.1.0.2", "port": 80});
-    let egress = json!({"type": "ZoneEgress", "name": "edge", "networking": networking});
-    let mut resources = cases::resources(&format!("{}\n---\n{egress}", mtls_mesh()));
-
-    let mut hosts = Hosts::new();
-    for (index, zone) in (1..).zip(zones) {
-        for number in 0..zone.ingresses {
-            let host = format!("{}-{number}", zone.name);
-            let mut ingress = testing::zone_ingress(&host).zone(zone.name).advertised(&host, 80);
-            for service in 0..zone.services {
-                let service = format!("{}-{service}", zone.name);
-                ingress = ingress.available("default", &[("kuma.io/service", &service)], 1);
-            }
-            resources.push(ingress.resource(Owner::zone(zone.name), 1));
-
-            let addresses = (1..=16).map(|last| [10, 100 + index, number, last].into());
-            hosts.insert(host.into(), addresses.collect());
-        }
-    }
-
-    let snapshot = cases::snapshot(&resources);
-    let setting = format!("mesh.proxy-memory={quota}").parse().expect("a valid quota");
-    let quotas = Quotas::new(u64::MAX, vec![setting]);
-    let mut world = World::new(cases::ZONE, Loopback::Denied, &snapshot).with_quotas(quotas.into());
-    world.resolve(hosts.into(), &snapshot);
-
-    let proxy = Proxy::new(Key::new(Kind::ZoneEgress, "", "edge"), cases::ZONE.into());
-    higuma_xds::configure(&world, &proxy, cases::identity())
-}
-
-#[test]
-fn ingresses_cannot_be_multiplied_by_services_at_the_egress() {
-    let endpoints_by_cluster = |ingresses, services| {
-        let configured =
-            configure_egress_for(&[OtherZone { name: "west", ingresses, services }], "512MiB");
-        let mut counts = Vec::new();
-        for resource in configured.config.resources(ResourceType::Endpoints).values() {
-            let assignment = ClusterLoadAssignment::decode(&*resource.any().value).unwrap();
-            counts.push(assignment.endpoints[0].lb_endpoints.len());
-        }
-        counts
-    };
-    // Each service also has the subset of its zone.
-    assert_eq!(endpoints_by_cluster(3, 100), [48; 200]);
-
-    let counts = endpoints_by_cluster(12, 2000);
-    assert!(counts.len() >= 2000);
-    assert_eq!(counts.iter().min(), Some(&3));
-    assert_eq!(counts.iter().max(), Some(&(12 * 8)));
-    assert!(counts.iter().sum::<usize>() <= 32_768 + 3 * counts.len());
-}
-
-#[test]
-fn zone_with_many_services_loses_only_its_own_at_the_egress() {
-    let zones = [
-        OtherZone { name: "north", ingresses: 1, services: 500 },
-        OtherZone { name: "west", ingresses: 1, services: 20 },
-    ];
-    let configured = configure_egress_for(&zones, "4800KiB");
-
-    let clusters = configured.config.resources(ResourceType::Cluster);
-    let count = |zone: &str| clusters.keys().filter(|name| name.starts_with(zone)).count();
-    assert_eq!((count("north"), count("west")), (80, 20));
-    assert_eq!(skipped(&configured), ["default"]);
 }

@@ -13,6 +13,8 @@ mod connections;
 #[cfg(test)]
 mod costs;
 #[cfg(test)]
+mod egress_routes;
+#[cfg(test)]
 mod envoy;
 #[cfg(test)]
 mod goldens;

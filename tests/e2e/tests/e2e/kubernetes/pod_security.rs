@@ -138,6 +138,11 @@ async fn check_baseline(cluster: &Cluster) -> Result<()> {
         (in_context(json!({})), "NET_RAW"),
         (json!({"ports": [{"containerPort": 80, "hostPort": 80}]}), "hostPort"),
         (json!({"livenessProbe": {"tcpSocket": {"host": "192.0.2.1", "port": 80}}}), "name a host"),
+        (json!({"lifecycle": {"postStart": {"exec": {"command": ["sh"]}}}}), "postStart"),
+        (
+            json!({"livenessProbe": {"tcpSocket": {"port": 80}, "terminationGracePeriodSeconds": 900}}),
+            "postStart",
+        ),
     ];
     for (fields, error) in container_fields {
         assert_is_rejected(cluster, "/spec/containers/0", fields, error).await?;
