@@ -7,6 +7,7 @@
 
 mod listening;
 mod report;
+mod request;
 mod target;
 mod tracker;
 
@@ -28,42 +29,30 @@ use crate::ports::is_claimed;
 use crate::{ControlPlane, ProxyDocument};
 pub(crate) use listening::is_listening;
 use report::{InboundHealth, report_loop};
+use request::HttpCheck;
 use target::{Target, targets};
 use tracker::{Change, HealthTracker, ProbeResult};
 
-#[derive(Clone)]
-struct Statuses {
-    /// The health of each inbound, or `None` before its first check.
-    inbounds: Vec<Option<InboundHealth>>,
-    /// Whether Envoy has not been ready yet.
-    starting: bool,
-}
+/// The health of each inbound, or `None` before its first check.
+type Statuses = Vec<Option<InboundHealth>>;
 
 /// Spawns a proxy's health checks. They stop when the returned set is dropped.
 pub(crate) fn spawn(
     document: &ProxyDocument,
     instance: &str,
     control_plane: &ControlPlane,
-    mut envoy_ready: watch::Receiver<bool>,
 ) -> JoinSet<Infallible> {
     let mut tasks = JoinSet::new();
     let targets = targets(document);
     if targets.is_empty() {
         return tasks;
     }
-    let statuses = Statuses { inbounds: vec![None; targets.len()], starting: true };
-    let statuses = Arc::new(watch::Sender::new(statuses));
+    let statuses = Arc::new(watch::Sender::new(vec![None; targets.len()]));
     let proxy = [&document.mesh, &document.name, instance].map(str::to_owned);
     tasks.spawn(report_to_all(control_plane.clone(), proxy, statuses.subscribe()));
     for (index, target) in targets.into_iter().enumerate() {
         tasks.spawn(monitor(target, index, statuses.clone()));
     }
-    tasks.spawn(async move {
-        if envoy_ready.wait_for(|is_ready| *is_ready).await.is_ok() {
-            statuses.send_modify(|all| all.starting = false);
-        }
-        std::future::pending().await
-    });
     tasks
 }
 
@@ -108,8 +97,11 @@ async fn monitor(
 ) -> Infallible {
     let settings = target.settings;
     let mut tracker = HealthTracker::new(settings.healthy_threshold, settings.unhealthy_threshold);
-    let mut prober =
-        Prober { redirected: target.redirected, ..Prober::new(target.has_probe, settings.timeout) };
+    let mut prober = Prober {
+        redirected: target.redirected,
+        http: target.http.clone(),
+        ..Prober::new(target.has_probe, settings.timeout)
+    };
     let mut ticks = interval(settings.interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -119,7 +111,7 @@ async fn monitor(
         };
         if let Some(change) = tracker.record(result) {
             log_change(&target, &change);
-            statuses.send_modify(|all| all.inbounds[index] = Some(target.health(&tracker)));
+            statuses.send_modify(|all| all[index] = Some(target.health(&tracker)));
         }
     }
 }
@@ -145,6 +137,7 @@ async fn probe(target: &Target, try_fallbacks: bool, prober: &mut Prober) -> Opt
 struct Prober {
     /// The inbound has a `serviceProbe`, so every check connects.
     active: bool,
+    http: Option<HttpCheck>,
     timeout: Duration,
     /// An address that accepted a connection although this host has no listener for it.
     unobservable: Option<SocketAddr>,
@@ -156,7 +149,14 @@ struct Prober {
 
 impl Prober {
     fn new(active: bool, timeout: Duration) -> Self {
-        Self { active, timeout, unobservable: None, claimed: BTreeSet::new(), redirected: None }
+        Self {
+            active,
+            http: None,
+            timeout,
+            unobservable: None,
+            claimed: BTreeSet::new(),
+            redirected: None,
+        }
     }
 
     /// Returns `None` if the check failed for a local reason.
@@ -175,7 +175,7 @@ impl Prober {
         let source =
             self.redirected.filter(|ip| *ip == address.ip()).map(TransparentProxying::source_for);
         if self.active {
-            return try_connect(address, source, self.timeout).await;
+            return try_connect(address, source, self.http.as_ref(), self.timeout).await;
         }
         if is_listening(address) {
             self.unobservable = None;
@@ -185,7 +185,7 @@ impl Prober {
             return Some(true);
         }
         // A refused connection is harmless, and at most one succeeds.
-        let connected = try_connect(address, source, self.timeout).await?;
+        let connected = try_connect(address, source, None, self.timeout).await?;
         if connected && !is_listening(address) {
             tracing::warn!(
                 %address,
@@ -198,16 +198,30 @@ impl Prober {
     }
 }
 
-async fn try_connect(address: SocketAddr, source: Option<IpAddr>, limit: Duration) -> Option<bool> {
+/// Connects and makes the `http` request, if there is one. Returns `None` if that failed for a local reason.
+async fn try_connect(
+    address: SocketAddr,
+    source: Option<IpAddr>,
+    http: Option<&HttpCheck>,
+    limit: Duration,
+) -> Option<bool> {
     let connect = async {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         source.map(|ip| socket.bind((ip, 0).into())).transpose()?;
-        socket.connect(address).await
-    };
-    match timeout(limit, connect).await {
+        let stream = socket.connect(address).await?;
+
         // The kernel may pick the unused target port as the source port, causing a TCP
         // self-connect.
-        Ok(Ok(stream)) => Some(stream.local_addr().ok() != stream.peer_addr().ok()),
+        if stream.local_addr().ok() == stream.peer_addr().ok() {
+            return Ok(false);
+        }
+        match http {
+            Some(check) => Ok(check.passes(stream).await),
+            None => std::io::Result::Ok(true),
+        }
+    };
+    match timeout(limit, connect).await {
+        Ok(Ok(is_up)) => Some(is_up),
         Ok(Err(error)) => match error.kind() {
             ErrorKind::ConnectionRefused
             | ErrorKind::ConnectionReset
@@ -235,10 +249,16 @@ fn log_change(target: &Target, change: &Change) {
         Change::Ready(_) => {
             tracing::info!(service, port, %application, "application is healthy");
         }
-        Change::NotReady => tracing::warn!(
-            service,
-            "application is not listening on {application}; inbound {port} receives no traffic"
-        ),
+        Change::NotReady => {
+            let failure = match &target.http {
+                Some(check) => format!("fails GET {}", check.path),
+                None => "is not listening".to_owned(),
+            };
+            tracing::warn!(
+                service,
+                "application {failure} on {application}; inbound {port} receives no traffic"
+            );
+        }
     }
 }
 

@@ -291,10 +291,10 @@ impl Proxy {
     ) -> anyhow::Result<()> {
         self.set_not_ready("starting");
         // Start before Envoy, so that the proxy's health is known when it registers.
-        let mut health_checks = self.sidecar.health_checks.then(|| {
-            let ready = self.agent.status.envoy_ready.subscribe();
-            health::spawn(&self.document, &self.instance, &self.settings.control_plane, ready)
-        });
+        let mut health_checks = self
+            .sidecar
+            .health_checks
+            .then(|| health::spawn(&self.document, &self.instance, &self.settings.control_plane));
         let mut envoy = Envoy::start(StartOptions {
             binary: &self.binary,
             launcher: &self.launcher,

@@ -53,6 +53,12 @@ pub struct ServiceArgs {
     #[arg(long, env = "HIGUMA_DP_PROTOCOL", requires = "port", hide_possible_values = true)]
     #[arg(value_parser = ["tcp", "http", "http2", "grpc"])]
     protocol: Option<String>,
+    /// Take the instance out of service while GET PATH fails
+    ///
+    /// The agent requests it every second, and expects a status from 200 to 399.
+    #[arg(long, env = "HIGUMA_DP_HEALTH_PATH", value_name = "PATH", hide_short_help = true)]
+    #[arg(requires = "port", conflicts_with = "no_health_checks")]
+    health_path: Option<String>,
     /// Tag for policies to select (repeatable)
     #[arg(long, env = "HIGUMA_DP_TAG", value_name = "KEY=VALUE")]
     #[arg(value_delimiter = ',', value_parser = parse_tag)]
@@ -204,6 +210,9 @@ impl ServiceArgs {
             if let Some(service_address) = self.service_address {
                 inbound["serviceAddress"] = json!(service_address);
             }
+            if let Some(path) = &self.health_path {
+                inbound["serviceProbe"] = json!({"http": {"path": path}});
+            }
             networking["inbound"] = json!([inbound]);
         } else {
             networking["gateway"] = json!({"type": "DELEGATED", "tags": tags});
@@ -224,6 +233,7 @@ fn describe(Violation { field, reason }: &Violation) -> String {
         ("networking.outbound", "--upstream"),
         (SERVICE_TAG, "--service"),
         (".tags", "--tag"),
+        ("serviceProbe", "--health-path"),
         (".address", "--address"),
         ("mesh", "--mesh"),
         ("name", "--name"),

@@ -197,9 +197,29 @@ impl Cluster {
         held.or_else(omitted).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the primary IP of a pod, even if it is omitted.
+    /// Returns a pod, if it runs a proxy.
+    pub(crate) fn proxy_pod(&self, namespace: &str, name: &str) -> Option<&Pod> {
+        self.pods.get(namespace, name).filter(|pod| pod.has_proxy)
+    }
+
+    /// Returns the EndpointSlices of a Service.
+    pub(crate) fn slices_of<'a>(&'a self, namespace: &'a str, service: &str) -> Vec<&'a Slice> {
+        self.slices.find(namespace, format!("{service}/")).map(|(_, slice)| slice).collect()
+    }
+
+    /// Returns the namespaces that differ from `before`, or whose Services, EndpointSlices or pods do.
+    pub(crate) fn changed_namespaces(&self, before: &Self) -> BTreeSet<Arc<str>> {
+        let mut names = BTreeSet::new();
+        names.extend(self.namespaces.changes(&before.namespaces).map(|((_, name), _)| name));
+        names.extend(self.services.changes(&before.services).map(|((namespace, _), _)| namespace));
+        names.extend(self.slices.changes(&before.slices).map(|((namespace, _), _)| namespace));
+        names.extend(self.pods.changes(&before.pods).map(|((namespace, _), _)| namespace));
+        names.into_iter().cloned().collect()
+    }
+
+    /// Returns the primary IP of a pod that runs a proxy, even if it is omitted.
     pub(crate) fn pod_address(&self, namespace: &str, name: &str) -> Option<IpAddr> {
-        let held = self.pods.get(namespace, name).map(|pod| &pod.addresses);
+        let held = self.proxy_pod(namespace, name).map(|pod| &pod.addresses);
         let omitted = || self.pods.omitted.get(&(namespace.into(), name.into()));
         held.or_else(omitted)?.first().copied()
     }
@@ -216,9 +236,17 @@ impl Cluster {
         }
         let mut pods: BTreeSet<_> =
             self.pods.changes(&before.pods).map(|(key, _)| key.clone()).collect();
+        let mut whole_namespaces = BTreeSet::new();
         for ((namespace, _), slices) in self.slices.changes(&before.slices) {
-            let states = |name| slices.map(|slice| slice.and_then(|slice| slice.0.get(name)));
-            let names = slices.into_iter().flatten().flat_map(|slice| slice.0.keys());
+            let has_addresses =
+                slices.into_iter().flatten().any(|slice| !slice.addresses.is_empty());
+            let has_new_ports = matches!(slices, [Some(old), Some(new)] if old.ports != new.ports);
+            if has_addresses || has_new_ports {
+                whole_namespaces.insert(namespace);
+            }
+
+            let states = |name| slices.map(|slice| slice.and_then(|slice| slice.pods.get(name)));
+            let names = slices.into_iter().flatten().flat_map(|slice| slice.pods.keys());
             let changed = names.filter(|name| states(*name)[0] != states(*name)[1]);
             pods.extend(changed.map(|name| (namespace.clone(), name.clone())));
         }
@@ -226,7 +254,8 @@ impl Cluster {
         let services = self.services.changes(&before.services).map(|(key, _)| key);
         let services = services.chain(self.services.changed_omissions(&before.services));
         let services = services.map(|(namespace, _)| namespace);
-        for namespace in namespaces.chain(services).collect::<BTreeSet<_>>() {
+        whole_namespaces.extend(namespaces.chain(services));
+        for namespace in whole_namespaces {
             let all = self.pods.find(namespace, String::new());
             pods.extend(all.map(|(name, _)| (namespace.clone(), name.clone())));
         }

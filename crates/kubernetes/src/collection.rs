@@ -60,7 +60,6 @@ pub(crate) struct Collection {
     of: Type,
     /// Empty for the whole cluster.
     namespace: String,
-    label_selector: Option<String>,
     field_selector: Option<String>,
 }
 
@@ -89,17 +88,7 @@ pub(crate) enum Change {
 impl Collection {
     /// `namespace` is empty for the whole cluster.
     pub(crate) fn new(client: &Client, of: Type, namespace: &str) -> Self {
-        Self {
-            client: client.clone(),
-            of,
-            namespace: namespace.to_owned(),
-            label_selector: None,
-            field_selector: None,
-        }
-    }
-
-    pub(crate) fn with_labels(self, selector: &str) -> Self {
-        Self { label_selector: Some(selector.to_owned()), ..self }
+        Self { client: client.clone(), of, namespace: namespace.to_owned(), field_selector: None }
     }
 
     pub(crate) fn with_fields(self, selector: &str) -> Self {
@@ -178,17 +167,12 @@ impl Collection {
     }
 
     fn list_params(&self) -> ListParams {
-        ListParams {
-            label_selector: self.label_selector.clone(),
-            field_selector: self.field_selector.clone(),
-            ..ListParams::default()
-        }
+        ListParams { field_selector: self.field_selector.clone(), ..ListParams::default() }
     }
 
     /// Starts a watch of the changes after `resource_version`.
     pub(crate) async fn watch(&self, resource_version: &str) -> Result<Events, RequestError> {
         let params = WatchParams {
-            label_selector: self.label_selector.clone(),
             field_selector: self.field_selector.clone(),
             timeout: Some(WATCH_SECONDS),
             ..WatchParams::default()

@@ -17,13 +17,13 @@ use serde_json::{Value, json};
 use crate::api::{check_length, port, reachable_backends, split, switch};
 use crate::cluster::Cluster;
 use crate::objects::{
-    ALLOWED_SERVICES, PROTOCOLS, Pod, SERVICE_NAME, Service, ServicePort, protocol,
+    ALLOWED_SERVICES, EndpointState, PROTOCOLS, Pod, SERVICE_NAME, Service, protocol,
 };
 use crate::placement::Placement;
-use crate::rollout::awaits_replacement;
+use crate::rollout::{awaits_replacement, published_services};
 use crate::token::PodIdentity;
 
-/// The label of the pods that a zone watches, set to `sidecar`, `ingress` or `egress`.
+/// The label of the pods that run a proxy, set to `sidecar`, `ingress` or `egress`.
 pub(crate) const PROXY_LABEL: &str = "higuma.io/proxy";
 /// The label that binds a stored proxy to one pod. A later pod may have the same name.
 pub const POD_UID_LABEL: &str = labels::POD_UID;
@@ -72,7 +72,7 @@ pub struct PodProxy {
     pub document: Document,
     /// The settings that were ignored, and why.
     pub problems: Vec<String>,
-    /// Whether the pod is terminating and stored as ready, but its replacement is not. If so, the
+    /// Whether the pod is leaving a Service and stored as ready, but its replacement is not. If so, the
     /// resource must be derived again when the store changes.
     pub awaits_replacement: bool,
 }
@@ -90,6 +90,45 @@ pub enum PodError {
 
 pub(crate) fn is_reserved(label: &str) -> bool {
     label.contains("kuma.io/") || label.starts_with("higuma.io/")
+}
+
+impl Pod {
+    fn annotation(&self, name: &str) -> &str {
+        let value = self.annotations.get(name);
+        value.filter(|value| check_length(value).is_ok()).map_or("", String::as_str)
+    }
+
+    /// Returns whether it is a delegated gateway, whose inbound traffic bypasses the proxy.
+    pub(crate) fn is_gateway(&self) -> bool {
+        let value = self.annotation(GATEWAY);
+        value == "provided" || switch(value) == Some(true)
+    }
+
+    /// Returns the inbound ports that bypass the proxy.
+    pub(crate) fn excluded_ports(&self) -> Vec<RangeInclusive<u16>> {
+        let parse = |range: &str| {
+            let (from, to) = range.split_once('-').unwrap_or((range, range));
+            Some(from.parse().ok()?..=to.parse().ok()?)
+        };
+        split(self.annotation(EXCLUDE_INBOUND_PORTS))
+            .take(MAX_EXCLUDED_RANGES)
+            .filter_map(parse)
+            .collect()
+    }
+
+    /// Returns the tags that come from the pod's labels and its namespace.
+    pub(crate) fn tags(&self, namespace: &str) -> Tags {
+        let is_volatile = |key: &str| VOLATILE_LABELS.iter().any(|start| key.starts_with(start));
+        let usable = self
+            .labels
+            .iter()
+            .filter(|(key, value)| !(is_reserved(key) || is_volatile(key) || value.is_empty()));
+
+        let mut tags: Tags =
+            usable.take(MAX_LABEL_TAGS).map(|(key, value)| (key.clone(), value.clone())).collect();
+        tags.insert(labels::NAMESPACE.to_owned(), namespace.to_owned());
+        tags
+    }
 }
 
 impl PodIdentity {
@@ -128,7 +167,7 @@ impl Cluster {
             return stored.and_then(stored_proxy).ok_or_else(|| PodError::Pending(reason.into()));
         }
 
-        let known = self.pods.get(&identity.namespace, &identity.name);
+        let known = self.proxy_pod(&identity.namespace, &identity.name);
         let may_be_newer = self.is_stale
             && known.is_none_or(|pod| pod.uid != identity.uid)
             && !self.pods.is_omitted(&identity.namespace, &identity.name);
@@ -186,7 +225,7 @@ impl Cluster {
     }
 
     /// Returns whether a service tag is derived from a namespace, or allowed to it.
-    fn may_provide(&self, namespace: &str, service: &str) -> bool {
+    pub(crate) fn may_provide(&self, namespace: &str, service: &str) -> bool {
         let mut allowed =
             self.namespaces.get("", namespace).into_iter().flat_map(|it| &it.allowed_services);
         service.split('_').skip(1).take(2).eq([namespace, "svc"])
@@ -215,7 +254,7 @@ impl Cluster {
     pub fn changed_proxies(&self, before: &Self) -> BTreeSet<Key> {
         let mut proxies = BTreeSet::new();
         for key in self.changed_pods(before) {
-            let pods = [before, self].map(|cluster| cluster.pods.items.get(&key));
+            let pods = [before, self].map(|cluster| cluster.proxy_pod(&key.0, &key.1));
             let name = format!("{}.{}", key.1, key.0);
             proxies.extend(pods.into_iter().flatten().flat_map(|pod| keys(&name, pod)));
         }
@@ -239,7 +278,8 @@ impl Cluster {
         self.uid().is_some_and(|uid| proxy.source_cluster() == Some(uid))
             && !self.is_stale
             && !self.pods.is_omitted(namespace, name)
-            && self.pods.get(namespace, name).map(|pod| &pod.uid) != proxy.labels.get(POD_UID_LABEL)
+            && self.proxy_pod(namespace, name).map(|pod| &pod.uid)
+                != proxy.labels.get(POD_UID_LABEL)
     }
 
     /// Returns the service tag of a port, and a problem if its Service asks for a forbidden name.
@@ -309,8 +349,7 @@ struct Exposed {
 
 impl Builder<'_> {
     fn annotation(&self, name: &str) -> &str {
-        let value = self.pod.annotations.get(name);
-        value.filter(|value| check_length(value).is_ok()).map_or("", String::as_str)
+        self.pod.annotation(name)
     }
 
     fn labels(&self) -> Labels {
@@ -334,13 +373,9 @@ impl Builder<'_> {
     }
 
     fn tags(&self, service: &str) -> Tags {
-        let is_volatile = |key: &str| VOLATILE_LABELS.iter().any(|start| key.starts_with(start));
-        let own = self.pod.labels.iter();
-        let own =
-            own.filter(|(key, value)| !(is_reserved(key) || is_volatile(key) || value.is_empty()));
-        let own = own.take(MAX_LABEL_TAGS).map(|(key, value)| (&**key, &**value));
-        let computed = [(SERVICE_TAG, service), (labels::NAMESPACE, &self.identity.namespace)];
-        own.chain(computed).map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+        let mut tags = self.pod.tags(&self.identity.namespace);
+        tags.insert(SERVICE_TAG.to_owned(), service.to_owned());
+        tags
     }
 
     fn sidecar(&mut self) -> Value {
@@ -349,7 +384,7 @@ impl Builder<'_> {
         let workload = self.pod.workload.replace('_', "-");
         let own_service = format!("{workload}_{}_svc", self.identity.namespace);
         let mut networking = json!({});
-        if gateway == "provided" || switch(gateway) == Some(true) {
+        if self.pod.is_gateway() {
             let first = exposed.into_iter().next().filter(|_| gateway != "provided");
             let tags = first.map_or_else(|| self.tags(&own_service), |first| first.tags);
             networking["gateway"] = json!({"tags": tags});
@@ -386,57 +421,55 @@ impl Builder<'_> {
         self.pod.ports.iter().find(|(own, _)| own == name).map(|(_, port)| *port)
     }
 
-    /// Returns the inbound ports that bypass the proxy.
-    fn excluded_ports(&self) -> Vec<RangeInclusive<u16>> {
-        let parse = |range: &str| {
-            let (from, to) = range.split_once('-').unwrap_or((range, range));
-            Some(from.parse().ok()?..=to.parse().ok()?)
-        };
-        split(self.annotation(EXCLUDE_INBOUND_PORTS))
-            .take(MAX_EXCLUDED_RANGES)
-            .filter_map(parse)
-            .collect()
-    }
-
-    /// Returns the pod's port behind a Service's port, unless it is `excluded`.
-    fn target_port(&self, of: &ServicePort, excluded: &[RangeInclusive<u16>]) -> Option<u16> {
-        let target = port(&of.target).or_else(|| self.named_port(of.target.as_str()?))?;
-        excluded.iter().all(|range| !range.contains(&target)).then_some(target)
+    /// Resolves the `targetPort` of a Service.
+    fn target_port(&self, target: &Value) -> Option<u16> {
+        port(target).or_else(|| self.named_port(target.as_str()?))
     }
 
     fn exposed_ports(&mut self) -> Vec<Exposed> {
         let Self { cluster, snapshot, identity, pod, may_wait, .. } = *self;
-        let (namespace, mut exposed) = (&*identity.namespace, Vec::new());
-        let excluded = self.excluded_ports();
+        let namespace = &*identity.namespace;
+        let excluded = pod.excluded_ports();
+        let published = self.stored.map(published_services).unwrap_or_default();
+
+        let mut exposed = Vec::new();
         for (name, service) in cluster.services.find(namespace, String::new()) {
             if exposed.len() > Inbound::MAX_PER_PROXY {
                 break;
             }
 
+            let has_selector = !service.selector.is_empty();
             let is_selected = service.selects(pod);
-            if !is_selected && !service.selector.is_empty() {
-                continue;
-            }
-            if service.ports.iter().all(|of| self.target_port(of, &excluded).is_none()) {
+            let is_leaving = pod.is_terminating || !is_selected;
+            let awaits = is_leaving
+                && pod.is_ready
+                && published.contains(&**name)
+                && awaits_replacement(cluster, snapshot, namespace, pod.mesh(), name, service);
+            self.awaits_replacement |= awaits;
+            let is_retained = awaits && may_wait;
+            if has_selector && !is_selected && !is_retained {
                 continue;
             }
 
-            let slices = cluster.slices.find(namespace, format!("{name}/"));
-            let states = slices.filter_map(|(_, slice)| slice.0.get(&*identity.name));
-            let state = states.filter(|(uid, _)| *uid == pod.uid).map(|(_, ready)| *ready).max();
-            if !is_selected && state.is_none() {
-                continue;
-            }
+            let mut slices = cluster.slices_of(namespace, name);
+            slices.retain(|slice| slice.state_of(&identity.name, pod).is_some());
+            let is_listed_ready = slices
+                .iter()
+                .any(|slice| slice.state_of(&identity.name, pod) == Some(EndpointState::Ready));
             // The pod's condition arrives before its EndpointSlice does.
-            let is_serving = is_selected && pod.is_ready;
-            let awaits = pod.is_terminating
-                && is_serving
-                && awaits_replacement(cluster, snapshot, identity, pod.mesh(), (name, service));
-            self.awaits_replacement |= awaits;
-            let is_routed = !pod.is_terminating && (is_serving || state == Some(true));
-            let is_ready = is_routed || awaits && may_wait;
+            let is_serving = is_listed_ready || (is_selected && pod.is_ready);
+            let is_ready = is_retained || (is_serving && !pod.is_terminating);
+
             for of in &service.ports {
-                let Some(port) = self.target_port(of, &excluded) else { continue };
+                let target = if has_selector {
+                    self.target_port(&of.target)
+                } else {
+                    slices.iter().find_map(|slice| slice.ports.get(&of.name).copied())
+                };
+                let Some(port) = target else { continue };
+                if excluded.iter().any(|range| range.contains(&port)) {
+                    continue;
+                }
                 if REDIRECT_PORTS.contains(&port) {
                     self.problems
                         .push(format!("Service {name} cannot use the proxy's own port {port}"));

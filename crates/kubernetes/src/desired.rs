@@ -17,9 +17,13 @@ use crate::cluster::Cluster;
 use crate::dataplane::{GATEWAY, SERVICE_NAME_TAG, is_reserved};
 use crate::objects::{DISABLE_MTLS, Manifest, ObjectKey, Service};
 use crate::placement::Placement;
+use crate::unmeshed::{DerivedService, NamespaceView};
 
 /// The value of [`labels::MANAGED_BY`] on the MeshService of a Service, as in Kuma.
 const SERVICE_CONTROLLER: &str = "k8s-controller";
+
+/// The namespace of a cluster-scoped object.
+const CLUSTER_SCOPE: &str = "";
 
 /// What one object asks for.
 pub(crate) struct Wanted {
@@ -39,6 +43,8 @@ pub(crate) struct Desired {
     cluster: Cluster,
     /// The meshes that have MeshServices.
     meshes: BTreeSet<String>,
+    /// The store at the last update.
+    snapshot: Option<Snapshot>,
 }
 
 impl Desired {
@@ -70,56 +76,82 @@ impl Desired {
         };
         let meshes = snapshot.of_kind(Kind::Mesh).filter(has_services);
         let meshes = meshes.map(|mesh| mesh.key.name().to_owned()).collect();
-        let is_same = std::mem::replace(&mut self.meshes, meshes) == self.meshes
-            && (cluster.uid(), &cluster.keys) == (before.uid(), &before.keys)
-            && cluster.services.is_same(&before.services)
-            && cluster.namespaces.is_same(&before.namespaces);
-        if !is_same {
-            self.update_generated(&cluster, placement);
+        let old_meshes = std::mem::replace(&mut self.meshes, meshes);
+        let old_snapshot = self.snapshot.replace(snapshot.clone());
+        let is_same_cluster = cluster.uid() == before.uid() && cluster.keys == before.keys;
+
+        let mut namespaces = cluster.changed_namespaces(&before);
+        let changed_in_store = old_snapshot.and_then(|old| changed_namespaces(snapshot, &old));
+        match changed_in_store {
+            Some(changed) if is_same_cluster && old_meshes == self.meshes => {
+                namespaces.extend(changed);
+            }
+            _ => {
+                let services = cluster.services.items.keys();
+                namespaces.extend(services.map(|(namespace, _)| namespace.clone()));
+                namespaces.insert(CLUSTER_SCOPE.into());
+            }
+        }
+        if !namespaces.is_empty() {
+            self.update_generated(&namespaces, snapshot, placement);
         }
     }
 
-    fn update_generated(&mut self, cluster: &Cluster, placement: &Placement) {
-        let mut documents = Vec::new();
-        if let Some((uid, keys)) = &cluster.keys {
-            let (name, data) = (format!("{CLUSTER_KEYS_PREFIX}{uid}"), STANDARD.encode(&**keys));
-            let secret = document(Kind::GlobalSecret, name, uid, json!({"data": data}));
-            documents.push((("".into(), uid.clone()), secret));
+    /// Replaces the generated resources of some namespaces.
+    fn update_generated(
+        &mut self,
+        namespaces: &BTreeSet<Arc<str>>,
+        snapshot: &Snapshot,
+        placement: &Placement,
+    ) {
+        let mut documents = BTreeMap::<Source, Document>::new();
+        if let Some((uid, keys)) = &self.cluster.keys {
+            let name = format!("{CLUSTER_KEYS_PREFIX}{uid}");
+            let spec = json!({"data": STANDARD.encode(&**keys)});
+            let secret = document(Kind::GlobalSecret, name, uid, spec);
+            documents.insert((secret.kind, (CLUSTER_SCOPE.into(), uid.clone()), true), secret);
         }
-        for (key, service) in cluster.services.items.iter().filter(|_| cluster.uid().is_some()) {
-            let mut all = self.service_documents(cluster, key, service);
+
+        for namespace in namespaces {
             // A MeshService from such a namespace would count as an administrator's.
-            if placement.is_tenant(&key.0) && SYSTEM_NAMESPACES.contains(&&*key.0) {
-                all.retain(|document| document.kind != Kind::MeshService);
+            let has_system_name =
+                placement.is_tenant(namespace) && SYSTEM_NAMESPACES.contains(&&**namespace);
+
+            let view = NamespaceView::new(&self.cluster, snapshot, namespace);
+            for derived in view.services() {
+                for document in self.service_documents(&view, namespace, &derived) {
+                    if !has_system_name || document.kind != Kind::MeshService {
+                        let key = (namespace.clone(), derived.name.clone());
+                        documents.insert((document.kind, key, true), document);
+                    }
+                }
             }
-            documents.extend(all.into_iter().map(|document| (key.clone(), document)));
         }
-        let mut previous = std::mem::take(&mut self.entries);
-        for (key, document) in documents {
-            let (source, document) = ((document.kind, key, true), Ok(document));
-            let known = previous.remove(&source).filter(|known| known.document == document);
-            let new = || Arc::new(Wanted { document, disables_mtls: false, manifest: None });
-            self.entries.insert(source, known.unwrap_or_else(new));
+
+        self.entries.retain(|source, wanted| {
+            let (_, (namespace, _), is_generated) = source;
+            let is_regenerated = *is_generated && namespaces.contains(namespace);
+            !is_regenerated || wanted.document.as_ref().ok() == documents.get(source)
+        });
+        for (source, document) in documents {
+            let wanted = Wanted { document: Ok(document), disables_mtls: false, manifest: None };
+            self.entries.entry(source).or_insert_with(|| Arc::new(wanted));
         }
-        self.entries.extend(previous.into_iter().filter(|(source, _)| !source.2));
     }
 
     /// Returns the ClusterService of a Service, and its MeshService if its mesh has them.
     fn service_documents(
         &self,
-        cluster: &Cluster,
-        key: &ObjectKey,
-        service: &Service,
+        view: &NamespaceView<'_>,
+        namespace: &str,
+        derived: &DerivedService<'_>,
     ) -> Vec<Document> {
-        let Some(uid) = cluster.uid().filter(|_| !service.ports.is_empty()) else {
-            return Vec::new();
-        };
-        let (namespace, name, full_name) = (&*key.0, &*key.1, format!("{}.{}", key.1, key.0));
-        let ports = service.ports.iter().map(|own| {
-            let (tag, _) = cluster.service_tag((namespace, name), service, own.port);
-            json!({"port": own.port, "service": tag})
-        });
-        let spec = json!({"addresses": service.addresses, "ports": ports.collect::<Value>()});
+        let cluster = &self.cluster;
+        let Some(uid) = cluster.uid() else { return Vec::new() };
+        let service = derived.service;
+        let name = &**derived.name;
+        let full_name = format!("{name}.{namespace}");
+        let spec = json!(derived.spec);
         let mut documents = vec![document(Kind::ClusterService, full_name.clone(), uid, spec)];
 
         let (home, own_mesh) =
@@ -127,8 +159,13 @@ impl Desired {
         let mesh = own_mesh.or_else(|| home?.mesh.as_ref()).map_or(DEFAULT_MESH, String::as_str);
         let is_gateway = service.annotations.get(GATEWAY).and_then(|it| switch(it)) == Some(true);
         let is_meshed = own_mesh.is_some() || home.is_some_and(|home| home.is_meshed);
-        if is_meshed && !is_gateway && self.meshes.contains(mesh) {
-            let spec = mesh_service_spec(namespace, name, service);
+        // Pods keep their sidecars when their namespace loses its label, and clients keep their connections.
+        let is_leaving = || {
+            view.has_mesh_service(mesh, name)
+                && derived.spec.ports.iter().any(|port| view.holds_host_name(mesh, &port.service))
+        };
+        if self.meshes.contains(mesh) && !is_gateway && (is_meshed || is_leaving()) {
+            let spec = mesh_service_spec(cluster, namespace, name, service);
             let mut resource = document(Kind::MeshService, full_name, uid, spec);
             resource.mesh = mesh.to_owned();
             let own = service.labels.iter().filter(|(label, _)| !is_reserved(label));
@@ -198,14 +235,14 @@ impl Desired {
             let has_object = is_omitted
                 || wanted.contains(&(key.clone(), namespace))
                 || invalid.contains(&(key.kind(), key.name().to_owned(), namespace));
-            is_imported && (!has_object || self.has_released_address(resource))
+            is_imported && (!has_object || self.has_lost_claim(resource))
         };
         stored.filter(is_obsolete).collect()
     }
 
-    /// Returns whether a ClusterService has an IP that its Service no longer has. Kubernetes can give that to
-    /// another namespace, so it cannot wait for an update that may be rejected.
-    fn has_released_address(&self, resource: &Resource) -> bool {
+    /// Returns whether a ClusterService has an IP that its Service no longer has, or endpoints for a name that its
+    /// namespace may no longer use. Either can be another's, so it cannot wait for an update that may be rejected.
+    fn has_lost_claim(&self, resource: &Resource) -> bool {
         if resource.key.kind() != Kind::ClusterService {
             return false;
         }
@@ -213,7 +250,9 @@ impl Desired {
         let Some((name, namespace)) = resource.key.name().rsplit_once('.') else { return false };
         let Ok(stored) = resource.decode::<ClusterService>() else { return false };
         let current = self.cluster.cluster_ips(namespace, name);
+        let mut with_endpoints = stored.ports.iter().filter(|port| port.unmeshed.is_some());
         stored.addresses.iter().any(|address| !current.contains(address))
+            || with_endpoints.any(|port| !self.cluster.may_provide(namespace, &port.service))
     }
 
     /// Returns whether the cluster is known to have no Mesh.
@@ -221,6 +260,24 @@ impl Desired {
         let meshes = self.cluster.manifests.get(&Kind::Mesh);
         meshes.is_some_and(|meshes| meshes.cluster.is_some() && meshes.items.is_empty())
     }
+}
+
+/// Returns the namespaces whose generated resources depend on a change of the store, or `None` if all may.
+fn changed_namespaces(snapshot: &Snapshot, before: &Snapshot) -> Option<BTreeSet<Arc<str>>> {
+    let mut namespaces = BTreeSet::new();
+    for key in snapshot.since(before).keys() {
+        match key.kind() {
+            // A service may have lost its host name.
+            Kind::Vip if before.get(key).is_some() => return None,
+            Kind::Dataplane | Kind::MeshService => {
+                if let Some((_, namespace)) = key.name().rsplit_once('.') {
+                    namespaces.insert(namespace.into());
+                }
+            }
+            _ => {}
+        }
+    }
+    Some(namespaces)
 }
 
 fn source_namespace(labels: &Labels) -> &str {
@@ -256,10 +313,16 @@ fn document(kind: Kind, name: String, cluster: &str, spec: Value) -> Document {
     Document { kind, mesh: String::new(), name, labels, spec }
 }
 
-fn mesh_service_spec(namespace: &str, name: &str, service: &Service) -> Value {
+fn mesh_service_spec(cluster: &Cluster, namespace: &str, name: &str, service: &Service) -> Value {
+    // Without a selector, Kubernetes ignores `targetPort`.
+    let slices =
+        if service.selector.is_empty() { cluster.slices_of(namespace, name) } else { Vec::new() };
+
     let ports = service.ports.iter().map(|own| {
+        let listed = slices.iter().find_map(|slice| slice.ports.get(&own.name));
+        let target = listed.map_or_else(|| own.target.clone(), |number| json!(number));
         let name = if own.name.is_empty() { own.port.to_string() } else { own.name.clone() };
-        json!({"name": name, "port": own.port, "targetPort": own.target, "appProtocol": own.protocol})
+        json!({"name": name, "port": own.port, "targetPort": target, "appProtocol": own.protocol})
     });
     let tags = json!({labels::NAMESPACE: namespace, SERVICE_NAME_TAG: name});
     json!({"selector": {"dataplaneTags": tags}, "ports": ports.collect::<Value>()})

@@ -27,6 +27,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod token;
+mod unmeshed;
 mod watch;
 
 pub use chart::{ChartError, render};

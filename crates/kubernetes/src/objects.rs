@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::api::{items, port, split, switch, text};
 use crate::cluster::Entry;
 use crate::dataplane::PROXY_LABEL;
+use crate::injector::pod::SIDECAR;
 
 /// A namespace, empty for a cluster-scoped object, and a name.
 pub(crate) type ObjectKey = (Arc<str>, Arc<str>);
@@ -91,10 +92,12 @@ impl Retained for Namespace {
     }
 }
 
-/// A pod that runs a proxy and has not finished.
+/// A pod that has not finished.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Pod {
     pub(crate) uid: String,
+    /// Whether it has the [`PROXY_LABEL`]. If not, it has no sidecar either.
+    pub(crate) has_proxy: bool,
     pub(crate) labels: Labels,
     pub(crate) annotations: Labels,
     /// The primary address comes first. Empty while the pod has no sandbox.
@@ -119,7 +122,7 @@ impl Pod {
 
 impl Retained for Pod {
     fn into_placeholder(self, _reason: String) -> Entry<Self> {
-        Entry::Omitted { addresses: self.addresses }
+        if self.has_proxy { Entry::Omitted { addresses: self.addresses } } else { Entry::Absent }
     }
 
     fn cost(&self) -> Option<Cost> {
@@ -139,13 +142,15 @@ impl Retained for Pod {
             return None;
         }
         let labels = metadata.labels.unwrap_or_default();
-        // A control plane has the label only to see its own probes.
-        if labels.get(PROXY_LABEL).is_some_and(|proxy| proxy == "none") {
-            return None;
-        }
+        let has_proxy = labels.get(PROXY_LABEL).is_some_and(|proxy| proxy != "none");
         let owner = metadata.owner_references.into_iter().flatten().next();
         let workload = owner.map(|owner| workload(&owner.kind, &owner.name, &labels).to_owned());
         let containers = items(&spec["containers"]).iter().chain(items(&spec["initContainers"]));
+        // A sidecar that has lost its label is not in the mesh, but must not be called in plaintext either.
+        if !has_proxy && containers.clone().any(|container| container["name"] == SIDECAR) {
+            return None;
+        }
+
         let ports = containers.flat_map(|container| items(&container["ports"])).filter(is_tcp);
         let ports = ports
             .filter_map(|it| Some((it["name"].as_str()?.to_owned(), port(&it["containerPort"])?)));
@@ -162,6 +167,7 @@ impl Retained for Pod {
         let addresses = addresses.iter().map(|entry| text(&entry["ip"]));
         Some(Self {
             uid: metadata.uid?,
+            has_proxy,
             labels,
             annotations: own_annotations(metadata.annotations),
             addresses: addresses.filter_map(|ip| ip.parse().ok()).collect(),
@@ -205,6 +211,11 @@ pub(crate) struct Service {
     pub(crate) exposure: String,
     /// The IP address or host name of its load balancer.
     pub(crate) external_address: Option<String>,
+    /// Whether it has a node port, a load balancer or an external IP.
+    pub(crate) is_exposed: bool,
+    pub(crate) has_session_affinity: bool,
+    /// See [`ignored_fields`].
+    pub(crate) ignored_fields: Vec<String>,
 }
 
 impl Service {
@@ -238,6 +249,33 @@ pub(crate) fn protocol(name: &str) -> Option<&'static str> {
     }
 }
 
+/// Returns the fields and annotations of a Service that affect routing in Kubernetes, but not in the mesh.
+fn ignored_fields(spec: &Value, annotations: &Labels) -> Vec<String> {
+    const DEFAULT_AFFINITY_SECONDS: u64 = 10_800;
+    const TOPOLOGY_ANNOTATIONS: [&str; 2] =
+        ["service.kubernetes.io/topology-mode", "service.kubernetes.io/topology-aware-hints"];
+
+    let mut fields = Vec::new();
+    if spec["internalTrafficPolicy"] == "Local" {
+        fields.push("internalTrafficPolicy".to_owned());
+    }
+    if spec["trafficDistribution"].is_string() {
+        fields.push("trafficDistribution".to_owned());
+    }
+
+    let affinity_seconds = spec["sessionAffinityConfig"]["clientIP"]["timeoutSeconds"].as_u64();
+    if affinity_seconds.is_some_and(|seconds| seconds != DEFAULT_AFFINITY_SECONDS) {
+        fields.push("sessionAffinityConfig".to_owned());
+    }
+
+    for name in TOPOLOGY_ANNOTATIONS {
+        if annotations.get(name).is_some_and(|mode| mode.eq_ignore_ascii_case("auto")) {
+            fields.push(name.to_owned());
+        }
+    }
+    fields
+}
+
 impl Retained for Service {
     fn into_placeholder(self, _reason: String) -> Entry<Self> {
         Entry::Omitted { addresses: self.addresses }
@@ -253,7 +291,10 @@ impl Retained for Service {
     }
 
     fn parse(DynamicObject { metadata, data, .. }: DynamicObject) -> Option<Self> {
-        let (spec, annotations) = (&data["spec"], own_annotations(metadata.annotations));
+        let spec = &data["spec"];
+        let annotations = metadata.annotations.unwrap_or_default();
+        let ignored_fields = ignored_fields(spec, &annotations);
+        let annotations = own_annotations(Some(annotations));
         let is_ignored = annotations.get("kuma.io/ignore").and_then(|value| switch(value));
         if is_ignored == Some(true) || spec["type"] == "ExternalName" {
             return None;
@@ -280,29 +321,96 @@ impl Retained for Service {
             ports: ports.collect(),
             exposure: text(&spec["type"]).to_owned(),
             external_address: external.map(str::to_owned),
+            is_exposed: matches!(text(&spec["type"]), "NodePort" | "LoadBalancer")
+                || !items(&spec["externalIPs"]).is_empty(),
+            has_session_affinity: spec["sessionAffinity"] == "ClientIP",
+            ignored_fields,
             annotations,
         })
     }
 }
 
-/// The pods of an EndpointSlice by name, each with its UID and whether it may get new traffic.
+/// An EndpointSlice that is not empty.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Slice {
+    /// The endpoints that refer to a pod by its name and UID.
+    pub(crate) pods: BTreeMap<Arc<str>, PodEndpoint>,
+    /// The others, which a user has written.
+    pub(crate) addresses: BTreeMap<IpAddr, EndpointState>,
+    /// The TCP ports of the endpoints, by the name of the Service's port.
+    pub(crate) ports: BTreeMap<String, u16>,
+}
+
 #[derive(Debug, PartialEq)]
-pub(crate) struct Slice(pub(crate) BTreeMap<Arc<str>, (String, bool)>);
+pub(crate) struct PodEndpoint {
+    pub(crate) uid: String,
+    pub(crate) address: IpAddr,
+    pub(crate) state: EndpointState,
+}
+
+/// The conditions of an endpoint, from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum EndpointState {
+    Ready,
+    /// It still passes its readiness probe.
+    Terminating,
+    NotReady,
+}
+
+impl EndpointState {
+    fn parse(conditions: &Value) -> Self {
+        if conditions["terminating"] == true {
+            return if conditions["serving"] == false { Self::NotReady } else { Self::Terminating };
+        }
+        if conditions["ready"] == false { Self::NotReady } else { Self::Ready }
+    }
+}
+
+impl Slice {
+    /// Returns the state of the pod `name`, if the slice lists it.
+    pub(crate) fn state_of(&self, name: &str, pod: &Pod) -> Option<EndpointState> {
+        match self.pods.get(name) {
+            Some(endpoint) if endpoint.uid == pod.uid => Some(endpoint.state),
+            _ => pod.addresses.iter().find_map(|address| self.addresses.get(address).copied()),
+        }
+    }
+}
 
 impl Retained for Slice {
     fn cost(&self) -> Option<Cost> {
-        let sizes = self.0.iter().map(|(name, (uid, _))| ENTRY_BYTES + name.len() + uid.len());
-        Some(Cost { metric: Metric::Storage, amount: sizes.sum::<usize>() as u64 })
+        let entries = self.pods.len() + self.addresses.len() + self.ports.len();
+        let pod_bytes: usize = self.pods.iter().map(|(name, pod)| name.len() + pod.uid.len()).sum();
+        let port_bytes: usize = self.ports.keys().map(String::len).sum();
+        let bytes = entries * ENTRY_BYTES + pod_bytes + port_bytes;
+        Some(Cost { metric: Metric::Storage, amount: bytes as u64 })
     }
 
     fn parse(object: DynamicObject) -> Option<Self> {
-        let pods = items(&object.data["endpoints"]).iter().filter_map(|endpoint| {
-            let (pod, conditions) = (&endpoint["targetRef"], &endpoint["conditions"]);
-            let is_ready = conditions["ready"] != false && conditions["terminating"] != true;
-            let state = (text(&pod["uid"]).to_owned(), is_ready);
-            Some((pod["name"].as_str()?.into(), state)).filter(|_| pod["kind"] == "Pod")
-        });
-        Some(Self(pods.collect())).filter(|slice| !slice.0.is_empty())
+        let mut slice = Self::default();
+        for endpoint in items(&object.data["endpoints"]) {
+            let Ok(address) = text(&endpoint["addresses"][0]).parse() else { continue };
+            let state = EndpointState::parse(&endpoint["conditions"]);
+            let target = &endpoint["targetRef"];
+
+            if let Some(uid) = target["uid"].as_str()
+                && target["kind"] == "Pod"
+            {
+                let pod = PodEndpoint { uid: uid.to_owned(), address, state };
+                slice.pods.insert(text(&target["name"]).into(), pod);
+            } else {
+                slice.addresses.insert(address, state);
+            }
+        }
+        if slice.pods.is_empty() && slice.addresses.is_empty() {
+            return None;
+        }
+
+        for entry in items(&object.data["ports"]).iter().filter(is_tcp) {
+            if let Some(number) = port(&entry["port"]) {
+                slice.ports.insert(text(&entry["name"]).to_owned(), number);
+            }
+        }
+        Some(slice)
     }
 
     /// The name is `SERVICE/SLICE`, so that the slices of a Service are adjacent.

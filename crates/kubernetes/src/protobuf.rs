@@ -285,6 +285,8 @@ struct PodSpec {
 
 #[derive(Message)]
 struct Container {
+    #[prost(bytes = "bytes", tag = "1")]
+    name: Bytes,
     #[prost(message, repeated, tag = "6")]
     ports: Vec<ContainerPort>,
 }
@@ -359,7 +361,7 @@ impl Container {
                 "protocol": optional(&port.protocol),
             })
         });
-        json!({"ports": Value::from_iter(ports)})
+        json!({"name": optional(&self.name), "ports": Value::from_iter(ports)})
     }
 }
 
@@ -379,8 +381,31 @@ struct ServiceSpec {
     selector: Vec<MapEntry>,
     #[prost(bytes = "bytes", tag = "4")]
     r#type: Bytes,
+    /// The last of `externalIPs`.
+    #[prost(bytes = "bytes", tag = "5")]
+    external_ip: Bytes,
+    #[prost(bytes = "bytes", tag = "7")]
+    session_affinity: Bytes,
+    #[prost(message, required, tag = "14")]
+    session_affinity_config: SessionAffinityConfig,
     #[prost(bytes = "bytes", repeated, tag = "18")]
     cluster_ips: Vec<Bytes>,
+    #[prost(bytes = "bytes", tag = "22")]
+    internal_traffic_policy: Bytes,
+    #[prost(bytes = "bytes", tag = "23")]
+    traffic_distribution: Bytes,
+}
+
+#[derive(Message)]
+struct SessionAffinityConfig {
+    #[prost(message, required, tag = "1")]
+    client_ip: ClientIpConfig,
+}
+
+#[derive(Message)]
+struct ClientIpConfig {
+    #[prost(int32, optional, tag = "1")]
+    timeout_seconds: Option<i32>,
 }
 
 #[derive(Message)]
@@ -442,6 +467,13 @@ impl Service {
                 "selector": string_map(&spec.selector),
                 "type": optional(&spec.r#type),
                 "clusterIPs": Value::from_iter(spec.cluster_ips.iter().map(|ip| string(ip))),
+                "externalIPs": Value::from_iter(optional(&spec.external_ip)),
+                "sessionAffinity": optional(&spec.session_affinity),
+                "sessionAffinityConfig": {
+                    "clientIP": {"timeoutSeconds": spec.session_affinity_config.client_ip.timeout_seconds},
+                },
+                "internalTrafficPolicy": optional(&spec.internal_traffic_policy),
+                "trafficDistribution": optional(&spec.traffic_distribution),
             },
             "status": {"loadBalancer": {"ingress": Value::from_iter(ingress)}},
         })
@@ -469,10 +501,24 @@ impl ServicePort {
 struct EndpointSlice {
     #[prost(message, repeated, tag = "2")]
     endpoints: Vec<Endpoint>,
+    #[prost(message, repeated, tag = "3")]
+    ports: Vec<EndpointPort>,
+}
+
+#[derive(Message)]
+struct EndpointPort {
+    #[prost(bytes = "bytes", tag = "1")]
+    name: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    protocol: Bytes,
+    #[prost(int32, tag = "3")]
+    port: i32,
 }
 
 #[derive(Message)]
 struct Endpoint {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    addresses: Vec<Bytes>,
     #[prost(message, required, tag = "2")]
     conditions: EndpointConditions,
     #[prost(message, required, tag = "4")]
@@ -483,6 +529,8 @@ struct Endpoint {
 struct EndpointConditions {
     #[prost(bool, optional, tag = "1")]
     ready: Option<bool>,
+    #[prost(bool, optional, tag = "2")]
+    serving: Option<bool>,
     #[prost(bool, optional, tag = "3")]
     terminating: Option<bool>,
 }
@@ -499,16 +547,27 @@ struct ObjectReference {
 
 impl EndpointSlice {
     fn into_json(self) -> Value {
-        let endpoints = self.endpoints.iter().map(|Endpoint { conditions, target_ref }| {
-            json!({
-                "conditions": {"ready": conditions.ready, "terminating": conditions.terminating},
-                "targetRef": {
-                    "kind": optional(&target_ref.kind),
-                    "name": optional(&target_ref.name),
-                    "uid": optional(&target_ref.uid),
-                },
-            })
+        let endpoints =
+            self.endpoints.iter().map(|Endpoint { addresses, conditions, target_ref }| {
+                // Kubernetes uses only the first address.
+                let address = addresses.first().map(|address| string(address));
+                json!({
+                    "addresses": [address],
+                    "conditions": {
+                        "ready": conditions.ready,
+                        "serving": conditions.serving,
+                        "terminating": conditions.terminating,
+                    },
+                    "targetRef": {
+                        "kind": optional(&target_ref.kind),
+                        "name": optional(&target_ref.name),
+                        "uid": optional(&target_ref.uid),
+                    },
+                })
+            });
+        let ports = self.ports.iter().map(|port| {
+            json!({"name": optional(&port.name), "protocol": optional(&port.protocol), "port": port.port})
         });
-        json!({"endpoints": Value::from_iter(endpoints)})
+        json!({"endpoints": Value::from_iter(endpoints), "ports": Value::from_iter(ports)})
     }
 }

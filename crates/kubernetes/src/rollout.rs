@@ -2,40 +2,63 @@
 //!
 //! A Deployment deletes the old pod as soon as the new one is ready. Each pod's Dataplane is written by
 //! the replica that it is connected to, so the old one could become unready first and leave the
-//! service without endpoints.
+//! service without endpoints. The same applies to a changed selector, and to a new pod without a proxy, which
+//! the leader writes.
 
-use higuma_model::spec::{Dataplane, Inbound};
-use higuma_model::{Key, Kind, Snapshot};
+use std::collections::BTreeSet;
+
+use higuma_model::spec::Dataplane;
+use higuma_model::{Key, Kind, Resource, Snapshot};
 
 use crate::cluster::Cluster;
 use crate::dataplane::SERVICE_NAME_TAG;
 use crate::objects::Service;
-use crate::token::PodIdentity;
+use crate::unmeshed::stored_service;
 
-/// Returns whether a terminating pod must keep serving a Service: Kubernetes has other ready pods for
-/// it, but the store has none of them as ready yet. A pod that is stored as unready stays so.
+/// Returns the names of the Services for which a stored Dataplane gets traffic.
+pub(crate) fn published_services(stored: &Resource) -> BTreeSet<String> {
+    if stored.is_silent() || stored.is_starting() {
+        return BTreeSet::new();
+    }
+
+    let dataplane = stored.decode::<Dataplane>().unwrap_or_default();
+    let ready = dataplane.networking.inbound.iter().filter(|inbound| inbound.is_ready());
+    ready.filter_map(|inbound| inbound.tags.get(SERVICE_NAME_TAG).cloned()).collect()
+}
+
+/// Returns whether a pod that leaves the Service `name` must keep serving it: Kubernetes has other ready pods for
+/// it, but the store has none of them as ready yet.
 pub(crate) fn awaits_replacement(
     cluster: &Cluster,
     snapshot: &Snapshot,
-    identity: &PodIdentity,
+    namespace: &str,
     mesh: &str,
-    (service_name, service): (&str, &Service),
+    name: &str,
+    service: &Service,
 ) -> bool {
-    let serves = |inbound: &Inbound| {
-        inbound.is_ready()
-            && inbound.tags.get(SERVICE_NAME_TAG).is_some_and(|it| it == service_name)
-    };
-    let is_stored_ready = |pod: &str| {
-        let key = Key::new(Kind::Dataplane, mesh, &format!("{pod}.{}", identity.namespace));
-        let stored = snapshot.get(&key).filter(|stored| !stored.is_silent());
-        let stored = stored.and_then(|stored| stored.decode::<Dataplane>().ok());
-        stored.is_some_and(|stored| stored.networking.inbound.iter().any(serves))
-    };
-    let others = cluster.pods.find(&identity.namespace, String::new()).filter(|(_, pod)| {
-        pod.is_ready && !pod.is_terminating && pod.mesh() == mesh && service.selects(pod)
-    });
-    let mut others = others.peekable();
-    is_stored_ready(&identity.name)
-        && others.peek().is_some()
-        && !others.any(|(name, _)| is_stored_ready(name))
+    let mut has_meshed_replacement = false;
+    let mut has_unmeshed_replacement = false;
+    for (pod_name, pod) in cluster.pods.find(namespace, String::new()) {
+        if !pod.is_ready || pod.is_terminating || !service.selects(pod) {
+            continue;
+        }
+
+        if !pod.has_proxy {
+            has_unmeshed_replacement = true;
+        } else if pod.mesh() == mesh {
+            let key = Key::new(Kind::Dataplane, mesh, &format!("{pod_name}.{namespace}"));
+            if snapshot.get(&key).is_some_and(|stored| published_services(stored).contains(name)) {
+                return false;
+            }
+            has_meshed_replacement = true;
+        }
+    }
+    // Clients without passthrough depend on the meshed pods. Those of a headless Service find pods in DNS.
+    if has_meshed_replacement || !has_unmeshed_replacement || service.addresses.is_empty() {
+        return has_meshed_replacement;
+    }
+
+    let stored = stored_service(snapshot, namespace, name);
+    let unmeshed = stored.ports.iter().filter_map(|port| port.unmeshed_in(mesh));
+    unmeshed.flat_map(|endpoints| &endpoints.groups).all(|group| group.ready.is_empty())
 }

@@ -4,6 +4,7 @@ mod identity;
 mod injection;
 mod proxies;
 mod resources;
+mod unmeshed;
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ fn table<T: Retained>(objects: &[Value]) -> Table<T> {
 }
 
 fn pod() -> Value {
-    let labels = json!({"app": "api", "pod-template-hash": "5f", "kuma.io/service": "billing"});
+    let labels = json!({"app": "api", "pod-template-hash": "5f", "kuma.io/service": "billing", "higuma.io/proxy": "sidecar"});
     let owner =
         json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "api-5f", "uid": "r"});
     json!({
@@ -48,7 +49,8 @@ fn slice(is_ready: bool) -> Value {
     let pod = json!({"kind": "Pod", "name": "api-5f-x", "uid": "pod-1"});
     json!({
         "metadata": {"namespace": "shop", "name": "api-1", "labels": {"kubernetes.io/service-name": "api"}},
-        "endpoints": [{"targetRef": pod, "conditions": {"ready": is_ready}}],
+        "endpoints": [{"addresses": ["10.0.0.7"], "targetRef": pod, "conditions": {"ready": is_ready}}],
+        "ports": [{"port": 8080}],
     })
 }
 

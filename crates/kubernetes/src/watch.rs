@@ -21,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{self, Type, text};
 use crate::cluster::Cluster;
 use crate::collection::Collection;
-use crate::dataplane::PROXY_LABEL;
 use crate::placement::Placement;
 use crate::token::ISSUER_FIELD;
 use crate::{crd, manifest};
@@ -112,7 +111,7 @@ impl Watcher {
 
         if self.placement.role != Role::Global {
             let namespaces = all(Type::core("Namespace"));
-            let pods = all(Type::core("Pod")).with_labels(PROXY_LABEL);
+            let pods = all(Type::core("Pod"));
             let services = all(Type::core("Service"));
             let slices = all(Type::new("discovery.k8s.io/v1", "EndpointSlice", "endpointslices"));
             tasks.spawn(Mirror::new(&self, namespaces, |cluster| &mut cluster.namespaces).run());

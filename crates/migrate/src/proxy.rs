@@ -68,7 +68,12 @@ impl Inbound {
 
 impl Proxy {
     pub(crate) fn from_resource(resource: &Resource) -> Option<Self> {
-        let proxy: Self = serde_json::from_str(resource.spec.json()?).ok()?;
+        let mut proxy: Self = serde_json::from_str(resource.spec.json()?).ok()?;
+        if resource.is_starting() {
+            for inbound in &mut proxy.networking.inbound {
+                inbound.health = Some(Health { ready: false });
+            }
+        }
         Some(Self { labels: resource.labels.clone(), ..proxy })
     }
 

@@ -248,7 +248,8 @@ pub mod labels {
     pub const SOURCE_CLUSTER: &str = "higuma.io/source-cluster";
     /// The namespace of the Kubernetes object that a resource comes from.
     pub const SOURCE_NAMESPACE: &str = "higuma.io/source-namespace";
-    /// Set by a zone on a ZoneEgress whose Envoy is not listening yet. It is tried last.
+    /// Set by a zone on a proxy whose Envoy is not listening yet. A sidecar gets no traffic, and an ingress or an
+    /// egress is tried last.
     pub const STARTING: &str = "higuma.io/starting";
     /// Set to `true` by a user, so that a write replaces a resource that has another source.
     pub const TAKE_OVER: &str = "higuma.io/take-over";

@@ -63,8 +63,10 @@ impl Census {
             let insight = state.get(&Key::new(Kind::DataplaneInsight, mesh, proxy.key.name()));
             let is_open = insight
                 .is_some_and(|it| it.decode::<DataplaneInsight>().is_ok_and(|it| it.is_online()));
-            let is_connected =
-                is_zone_online && (is_open || proxy.is_mirror()) && !proxy.is_silent();
+            let is_connected = is_zone_online
+                && (is_open || proxy.is_mirror())
+                && !proxy.is_silent()
+                && !proxy.is_starting();
             let health = |service: Option<&str>| {
                 let inbounds =
                     networking.inbound.iter().filter(|it| it.port != Inbound::UNUSED_PORT);

@@ -141,7 +141,8 @@ fn with_app_health(mut state: State, proxy: &Resource) -> State {
         Ok(dataplane) if state.online => dataplane.networking.inbound,
         _ => return state,
     };
-    let not_ready = inbounds.iter().filter(|it| !it.is_ready() && it.port != Inbound::UNUSED_PORT);
+    let used = inbounds.iter().filter(|inbound| inbound.port != Inbound::UNUSED_PORT);
+    let not_ready = used.filter(|inbound| !inbound.is_ready() || proxy.is_starting());
     let label = |inbound: &Inbound| format!("{} ({})", inbound.port, inbound.service());
     let label: Vec<String> = not_ready.map(label).collect();
     if !label.is_empty() {

@@ -386,9 +386,6 @@ struct HealthRequest {
     name: String,
     instance: String,
     inbounds: Vec<InboundHealth>,
-    /// Whether Envoy has not been ready yet.
-    #[serde(default)]
-    starting: bool,
 }
 
 /// Records an agent's application health report, which may arrive before Envoy's stream opens.
@@ -401,10 +398,7 @@ async fn health(
     let key = validated_key(&request.mesh, &request.name, &request.instance)?;
     let caller = authorize(&zone, &auth, &key)?;
     check_report(&request.inbounds).map_err(ApiError::bad_request)?;
-    // Unlike Higuma's proxies, Kuma's may not retry a refused connection.
-    let is_withheld = request.starting && zone.mirroring.is_active();
-    let withhold = |it: InboundHealth| InboundHealth { ready: it.ready && !is_withheld, ..it };
-    let report = request.inbounds.into_iter().map(withhold).collect();
+    let report = request.inbounds.into();
     zone.connected.report(&caller, &request.instance, &report).map_err(|error| conflict(&error))?;
     Ok(Json(json!({})))
 }

@@ -31,7 +31,7 @@ pub(crate) struct ConnectedProxy {
     /// Advertised inbound addresses.
     pub(crate) addresses: Arc<[Address]>,
     pub(crate) connected: Timestamp,
-    /// Whether this is an egress whose Envoy is not listening yet.
+    /// Whether its Envoy is not listening yet.
     pub(crate) starting: bool,
     pub(crate) membership: Membership,
 }

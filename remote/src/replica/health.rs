@@ -73,6 +73,13 @@ pub(crate) fn apply(document: &Document, report: &[InboundHealth]) -> Option<Doc
     changed.then(|| Document { spec, ..document.clone() })
 }
 
+/// Returns whether a Dataplane has an inbound that would receive traffic.
+pub(crate) fn has_ready_inbound(document: &Document) -> bool {
+    let Ok(checked) = check(document, false) else { return false };
+    let Some(dataplane) = decode(&checked.spec) else { return false };
+    dataplane.networking.inbound.iter().any(Inbound::is_ready)
+}
+
 /// Reconstructs the last report from a stored Dataplane, for use after a restart.
 pub(crate) fn stored_report(stored: &Resource) -> Vec<InboundHealth> {
     let inbounds = decode(&stored.spec).map(|dataplane| dataplane.networking.inbound);

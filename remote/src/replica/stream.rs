@@ -18,7 +18,7 @@ use futures::future::OptionFuture;
 use futures::stream::{self, Stream};
 use higuma_api::progress::Laggard;
 use higuma_meter::Limits;
-use higuma_model::{Key, Kind, Rejection};
+use higuma_model::{Key, Rejection};
 use higuma_serve::{run_blocking, run_on_thread};
 use higuma_xds::{
     Dependencies, Footprint, PlanState, Proxy, ProxyKind, Session, Versions, unwritable_log,
@@ -168,7 +168,7 @@ impl ProxyStream {
         inbound.charge_proxy(&key)?;
         inbound.charge_storage(&document)?;
         let resumed = !first.initial_resource_versions.is_empty();
-        let starting = key.kind() == Kind::ZoneEgress && (!resumed || was_starting(&zone, &key));
+        let starting = !resumed || was_starting(&zone, &key);
         let mut proxy = ConnectedProxy::verified(random(), instance, verified.clone(), now());
         proxy.starting = starting;
         let connection = zone.connected.register(proxy, &claims).map_err(register_status)?;
@@ -360,7 +360,7 @@ impl ProxyStream {
         self.out.extend(sent.map_err(|error| Status::invalid_argument(error.to_string()))?);
         self.inbound.charge_subscriptions(request, &self.session)?;
         self.has_listened = self.has_listened || self.session.are_listeners_warm();
-        if self.starting && self.session.are_listeners_warm() {
+        if self.starting && self.session.accepts_calls(&self.plan) {
             self.starting = false;
             self.connection.mark_listening();
         }

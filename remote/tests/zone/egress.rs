@@ -1,4 +1,4 @@
-//! The start of an egress, and the label that marks it until it listens.
+//! The start of an egress or another proxy, and the label that marks it until it listens.
 
 use higuma_testkit::{AdsClient, AdsStream, XdsType};
 use tonic::transport::Endpoint;
@@ -109,4 +109,39 @@ async fn egress_starts_although_a_mesh_adds_services_faster_than_it_loads_them()
         stream.send(client.accept(&response).unwrap());
     }
     panic!("the egress got no listener");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sidecar_and_ingress_are_starting_until_they_have_their_listeners() {
+    let zone = Zone::start().await;
+    let networking = json!({"address": "10.1.0.9", "port": 10001,
+        "advertisedAddress": "10.1.0.9", "advertisedPort": 10001});
+    let ingress = json!({"type": "ZoneIngress", "name": "ingress-1", "networking": networking});
+
+    for (document, path) in
+        [(web(), "/meshes/default/dataplanes/web-1"), (ingress, "/zoneingresses/ingress-1")]
+    {
+        let mut client = AdsClient::new(&[
+            ("dataplane.resource", document.to_string()),
+            ("higuma.instance", "a".to_owned()),
+        ]);
+        let mut stream =
+            AdsStream::open(channel(&zone).await, None, client.connect()).await.unwrap();
+        let mut response = stream.receive().await.unwrap();
+        let starting = async || zone.rest(path).await["labels"]["higuma.io/starting"] == "true";
+        assert!(starting().await, "{path}");
+
+        let accept_all = async {
+            loop {
+                stream.send(client.accept(&response).unwrap());
+                response = stream.receive().await.unwrap();
+            }
+        };
+        tokio::select! {
+            () = accept_all => {}
+            result = poll_until("the label's removal", TIMEOUT, starting, |starting| !starting) => {
+                result.unwrap();
+            }
+        }
+    }
 }

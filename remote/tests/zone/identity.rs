@@ -148,8 +148,8 @@ async fn stored_name_requires_covering_credential() {
     hostile.assert_rejected(&zone, "does not cover").await;
 
     let running = pay.connect(&zone).await.unwrap();
-    // Unlike the connect time, this comes from the stored insight.
-    wait_for_overview(&zone, "Online").await;
+    // Unlike the connect time, this comes from the stored insight. The client accepts no listener.
+    wait_for_overview(&zone, "not ready: inbound").await;
     drop(running);
     wait_for_overview(&zone, "disconnectTime").await;
     hostile.assert_rejected(&zone, "does not cover").await;

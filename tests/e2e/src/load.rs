@@ -63,6 +63,17 @@ impl Load {
         load
     }
 
+    /// Starts only the client that connects for every request, for an endpoint in the network of `workload`.
+    pub fn start_connections_at(workload: &str, endpoint: &Endpoint) -> Self {
+        let mut load = Self {
+            report: watch::Sender::default(),
+            stop: CancellationToken::new(),
+            clients: JoinSet::new(),
+        };
+        load.spawn(workload, &endpoint.address.to_string(), endpoint.clone(), false);
+        load
+    }
+
     /// Adds a client that connects for every request. For a TCP service, only such a client
     /// outlives the server instance that it started with.
     pub fn add_connections(&mut self, lab: &Lab, workload: &str, service: &str) -> Result<()> {

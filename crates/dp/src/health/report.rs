@@ -38,7 +38,6 @@ struct Report<'a> {
     name: &'a str,
     instance: &'a str,
     inbounds: &'a [InboundHealth],
-    starting: bool,
 }
 
 /// Sends health reports to one replica. Every replica receives them, because any may serve Envoy.
@@ -50,11 +49,11 @@ pub(super) async fn report_loop(
 ) -> Infallible {
     let (mut backoff, mut log_limiter) = (failure_backoff(), LogRateLimiter::default());
     // An empty report would mark every inbound as healthy.
-    drop(statuses.wait_for(|all| all.inbounds.iter().any(Option::is_some)).await);
+    drop(statuses.wait_for(|all| all.iter().any(Option::is_some)).await);
     loop {
-        let Statuses { inbounds, starting } = statuses.borrow_and_update().clone();
+        let inbounds = statuses.borrow_and_update().clone();
         let inbounds: Vec<InboundHealth> = inbounds.into_iter().flatten().collect();
-        let report = Report { mesh, name, instance, inbounds: &inbounds, starting };
+        let report = Report { mesh, name, instance, inbounds: &inbounds };
         let delay = match control_plane.post(&address, "/health", &report).await {
             Ok(response) if response.status == StatusCode::OK => {
                 (backoff, log_limiter) = (failure_backoff(), LogRateLimiter::default());

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use higuma_model::spec::{Inbound, ProbeSettings};
 
 use super::report::InboundHealth;
+use super::request::HttpCheck;
 use super::tracker::HealthTracker;
 use crate::ProxyDocument;
 use crate::ports::{Listener, listeners};
@@ -23,6 +24,7 @@ pub(super) struct Target {
     pub(super) settings: ProbeSettings,
     /// Whether the inbound has a `serviceProbe`.
     pub(super) has_probe: bool,
+    pub(super) http: Option<HttpCheck>,
     /// The address whose connections are redirected to the proxy, unless they come from loopback.
     pub(super) redirected: Option<IpAddr>,
 }
@@ -89,6 +91,7 @@ fn target(
             .collect(),
         redirected: is_virtual.then_some(listener),
         has_probe: inbound.service_probe.is_some(),
+        http: HttpCheck::for_inbound(inbound),
         settings: inbound.service_probe.as_ref().map(|probe| probe.settings()).unwrap_or_default(),
     }
 }

@@ -16,7 +16,7 @@ use crate::dataplane::{
 use crate::objects::INJECTION_LABEL;
 use crate::token::AUDIENCE;
 
-const SIDECAR: &str = "kuma-sidecar";
+pub(crate) const SIDECAR: &str = "kuma-sidecar";
 const INIT: &str = "kuma-init";
 const PROXY_UID: u32 = 5678;
 /// Injection adds a hook to each container, however small that is.

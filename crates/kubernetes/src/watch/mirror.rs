@@ -49,7 +49,7 @@ impl<T: Retained> Mirror<T> {
 
     /// Lists from the API server's cache, once that has received a probe.
     ///
-    /// For a list from etcd, it decodes all objects, even those that a selector excludes. A tenant can create pods that each
+    /// For a list from etcd, it decodes all objects. A tenant can create pods that each
     /// take seconds, so that no such list ever ends.
     pub(super) fn listing_from_cache(self, probed: Probed) -> Self {
         Self { probed: Some(probed), ..self }

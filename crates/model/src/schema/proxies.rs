@@ -93,8 +93,16 @@ const SERVICE_PROBE: &[Field] = &[
         "The number of consecutive successes that mark the inbound as ready. Defaults \
              to 1.",
     ),
-    field(5, "tcp", Message(&[])).doc("Selects a TCP probe, which is the only type."),
+    field(5, "tcp", Message(&[])).doc("Selects a TCP probe, which is the default."),
+    field(1001, "http", Message(HTTP_PROBE)).doc(
+        "Also sends a GET request, which must get a status from 200 to 399. It uses HTTP/2 if the \
+         inbound's protocol is http2 or grpc. Specific to Higuma.",
+    ),
 ];
+
+const HTTP_PROBE: &[Field] = &[field(1, "path", Text)
+    .required("cannot be empty")
+    .doc("The path to request, such as /health.")];
 
 const OUTBOUND: &[Field] = &[
     field(3, "address", Text)

@@ -21,8 +21,26 @@ pub(super) const VIP: &[Field] = &[field(1, "address", Text), field(2, "services
 /// Specific to Higuma and never synced.
 pub(super) const CLUSTER_SERVICE: &[Field] = &[
     field(1, "addresses", List(&Text)),
-    field(2, "ports", List(&Message(&[field(1, "port", Uint32), field(2, "service", Text)]))),
+    field(2, "ports", List(&Message(CLUSTER_SERVICE_PORT))),
+    field(3, "hasSessionAffinity", Bool),
+    field(4, "isExposed", Bool),
+    field(5, "ignoredFields", List(&Text)),
 ];
+
+const CLUSTER_SERVICE_PORT: &[Field] = &[
+    field(1, "port", Uint32),
+    field(2, "service", Text),
+    field(3, "unmeshed", Message(UNMESHED_ENDPOINTS)),
+];
+
+const UNMESHED_ENDPOINTS: &[Field] = &[
+    field(1, "meshes", List(&Text)),
+    field(2, "protocol", Text),
+    field(3, "groups", List(&Message(ENDPOINT_GROUP))),
+];
+
+const ENDPOINT_GROUP: &[Field] =
+    &[field(1, "tags", TAGS), field(2, "ready", List(&Text)), field(3, "terminating", List(&Text))];
 
 /// Specific to Higuma.
 pub(super) const MTLS_PROGRESS: &[Field] = &[

@@ -92,7 +92,7 @@ pub struct Health {
     pub ready: bool,
 }
 
-/// A periodic TCP health check of the application's port.
+/// A periodic health check of the application's port.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ServiceProbe {
@@ -107,6 +107,17 @@ pub struct ServiceProbe {
     /// The number of consecutive successes that mark the inbound as ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub healthy_threshold: Option<u32>,
+    /// If it is not set, the probe only opens a TCP connection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub http: Option<HttpProbe>,
+}
+
+/// A GET request that must be answered with a status from 200 to 399. Specific to Higuma.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HttpProbe {
+    /// An absolute path, such as `/health`.
+    pub path: String,
 }
 
 /// A [`ServiceProbe`] with defaults applied.

@@ -19,10 +19,10 @@ mod zone;
 pub use higuma_policy::services::ExternalService;
 pub use higuma_policy::{Protocol, SERVICE_TAG, TagSelector as Selector, Tags};
 
-pub use cluster_service::{ClusterService, ClusterServicePort};
+pub use cluster_service::{ClusterService, ClusterServicePort, EndpointGroup, UnmeshedEndpoints};
 pub use dataplane::{
-    Admin, Dataplane, Gateway, GatewayType, Health, Inbound, Networking, Outbound, ProbeEndpoint,
-    ProbeSettings, Probes, ServiceProbe,
+    Admin, Dataplane, Gateway, GatewayType, Health, HttpProbe, Inbound, Networking, Outbound,
+    ProbeEndpoint, ProbeSettings, Probes, ServiceProbe,
 };
 pub use egress::{EGRESS_IDENTITY, EgressNetworking, ZoneEgress};
 pub use higuma_policy::identity::{

@@ -127,6 +127,10 @@ fn check_inbound(inbound: &Inbound, networking: &Networking, at: &str, report: &
     }
     if let Some(probe) = &inbound.service_probe {
         check_probe(&probe.settings(), &path::field(at, "serviceProbe"), report);
+        if let Some(http) = &probe.http {
+            let field = path::field(at, "serviceProbe.http.path");
+            metrics::check_url_path(Some(&http.path), &field, report);
+        }
     }
     if !inbound.name.is_empty() && !meta::is_dns_label(&inbound.name) {
         let reason = "must be a DNS label, such as http or admin-2";

@@ -22,6 +22,7 @@ use super::matcher;
 use super::message::{duration, pack};
 use super::permitted::{self, Permitted};
 use crate::config::{Encoded, References};
+use crate::plan::{ListenerPlan, UnmeshedAccess};
 
 /// Separates the hash of the desired listener from the history in a resource version.
 const SEPARATOR: char = ';';
@@ -51,7 +52,9 @@ pub(super) struct History {
     /// this key.
     #[serde(rename = "external", default, skip_serializing_if = "Vec::is_empty")]
     external_servers: Vec<u64>,
-    /// Number of times one of those was denied or routed away from, after which a denial would miss its
+    #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
+    unmeshed: Option<UnmeshedAccess>,
+    /// Number of times a server outside the mesh was denied or routed away from, after which a denial would miss its
     /// connections. Part of the plaintext chain's name, because no other proxy could close them.
     #[serde(rename = "e", default, skip_serializing_if = "is_zero")]
     external_generation: u32,
@@ -79,9 +82,13 @@ impl History {
         Self { timeouts: vec![timeouts], permitted, ..Self::default() }
     }
 
-    pub(super) fn with_external_servers(self, servers: &[u64]) -> Self {
+    /// Adds the servers outside the mesh that a listener leads to.
+    pub(super) fn with_servers_of(mut self, plan: &ListenerPlan) -> Self {
+        self.unmeshed = plan.unmeshed;
+
+        let servers = &plan.external_servers;
         if servers.len() <= MAX_EXTERNAL_SERVERS {
-            return Self { external_servers: servers.to_vec(), ..self };
+            return Self { external_servers: servers.clone(), ..self };
         }
 
         let combined = fnv1a(servers.iter().flat_map(|server| server.to_le_bytes()));
@@ -90,6 +97,11 @@ impl History {
 
     fn lacks_external_server_of(&self, earlier: &Self) -> bool {
         earlier.external_servers.iter().any(|server| !self.external_servers.contains(server))
+    }
+
+    fn denies_unmeshed_of(&self, earlier: &Self) -> bool {
+        earlier.unmeshed == Some(UnmeshedAccess::Allowed)
+            && self.unmeshed == Some(UnmeshedAccess::Denied)
     }
 
     fn parse(version: &str) -> Option<Self> {
@@ -112,7 +124,8 @@ impl History {
         if let (Some(now), Some(before)) = (&self.permitted, &earlier.permitted) {
             self.generation = earlier.generation.wrapping_add(u32::from(!now.includes(before)));
         }
-        let lost_server = self.lacks_external_server_of(earlier);
+        let lost_server =
+            self.lacks_external_server_of(earlier) || self.denies_unmeshed_of(earlier);
         self.external_generation = earlier.external_generation.wrapping_add(u32::from(lost_server));
 
         for timeouts in &earlier.timeouts {

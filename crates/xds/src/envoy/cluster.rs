@@ -44,6 +44,8 @@ const HTTP2_BUFFER_BYTES: u32 = 32 << 10;
 pub(super) const SHARED_BUFFER_BYTES: u32 = 32 << 10;
 /// Precedes the hash of the servers in the version of a cluster.
 const SERVERS_SEPARATOR: char = '@';
+/// The metadata of an endpoint that selects its transport socket.
+const SOCKET_MATCH_NAMESPACE: &str = "envoy.transport_socket_match";
 
 pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
     let keepalive =
@@ -81,6 +83,13 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
         }),
         ..Default::default()
     };
+    if plan.includes_unmeshed && plan.tls.is_some() {
+        cluster.transport_socket_matches.push(pb::cluster::TransportSocketMatch {
+            name: "unmeshed".to_owned(),
+            r#match: Some(unmeshed_label()),
+            transport_socket: Some(tls::plaintext()),
+        });
+    }
     health::configure(&mut cluster, plan);
     set_balancer(&mut cluster, plan.balancer);
     set_discovery(&mut cluster, plan);
@@ -175,7 +184,7 @@ fn server(cluster: &mut pb::Cluster, server: &Server, is_http2: bool) -> eds::Lb
     let Some(socket) = tls::external(server, is_http2) else { return endpoint };
     let name = cluster.transport_socket_matches.len().to_string();
     let label = Struct { fields: [("server".to_owned(), text_value(name.clone()))].into() };
-    let filter_metadata = [("envoy.transport_socket_match".to_owned(), label.clone())].into();
+    let filter_metadata = [(SOCKET_MATCH_NAMESPACE.to_owned(), label.clone())].into();
     endpoint.metadata = Some(core::Metadata { filter_metadata, ..Default::default() });
     let (r#match, transport_socket) = (Some(label), Some(socket));
     cluster.transport_socket_matches.push(pb::cluster::TransportSocketMatch {
@@ -255,7 +264,8 @@ fn has_http_check(plan: &ClusterPlan) -> bool {
 }
 
 fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
-    let pings = plan.probes_peers;
+    // A gRPC server disconnects a client that pings as often as proxies do.
+    let pings = plan.probes_peers && !plan.includes_unmeshed;
     let mut common = core::HttpProtocolOptions {
         idle_timeout: if pings {
             unless_default(pool.idle, DEFAULT_IDLE_TIMEOUT)
@@ -339,10 +349,23 @@ fn weighted_endpoint(endpoint: &Endpoint, labels: Option<&Vec<String>>) -> eds::
     }
 }
 
+/// Selects plaintext. An endpoint without this label gets the cluster's mTLS.
+fn unmeshed_label() -> Struct {
+    Struct { fields: [("proxy".to_owned(), text_value("none".to_owned()))].into() }
+}
+
 /// Builds the EDS resource of a cluster.
 pub(super) fn endpoints(plan: &Endpoints) -> Arc<Encoded> {
     let locality = |((priority, zone), endpoints): (&(u32, Arc<str>), &Vec<Endpoint>)| {
-        let encode = |at: &Endpoint| weighted_endpoint(at, plan.labels.get(&(at.address, at.port)));
+        let encode = |endpoint: &Endpoint| {
+            let address = (endpoint.address, endpoint.port);
+            let mut encoded = weighted_endpoint(endpoint, plan.labels.get(&address));
+            if plan.unmeshed.contains(&address) {
+                let metadata = &mut encoded.metadata.get_or_insert_default().filter_metadata;
+                metadata.insert(SOCKET_MATCH_NAMESPACE.to_owned(), unmeshed_label());
+            }
+            encoded
+        };
         eds::LocalityLbEndpoints {
             locality: Some(core::Locality { zone: zone.to_string(), ..Default::default() }),
             lb_endpoints: endpoints.iter().map(encode).collect(),

@@ -74,7 +74,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
                 ..refs
             };
             let history = History::http(&conf.connection, permitted());
-            chains::encode(listener, &history.with_external_servers(&plan.external_servers), refs)
+            chains::encode(listener, &history.with_servers_of(plan), refs)
         }
         Handler::Tcp { rbac, proxy, ecds } => {
             let mut refs = References::default();
@@ -88,7 +88,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
                 .extend((plan.direction == Direction::Inbound).then(failures::tcp_inbound));
             // Without ECDS, any change of the rules replaces the chain.
             let history = History::tcp(ecds.then(permitted).flatten());
-            chains::encode(listener, &history.with_external_servers(&plan.external_servers), refs)
+            chains::encode(listener, &history.with_servers_of(plan), refs)
         }
         Handler::Direct(proxy) => {
             let mut refs = References::default();

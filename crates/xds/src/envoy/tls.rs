@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use envoy_types::pb::envoy::config::core::v3 as core;
+use envoy_types::pb::envoy::extensions::transport_sockets::raw_buffer::v3::RawBuffer;
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3 as pb;
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::downstream_tls_context::SessionTicketKeysType::DisableStatelessSessionResumption;
 use envoy_types::pb::envoy::r#type::matcher::v3::StringMatcher;
@@ -56,6 +57,14 @@ pub(super) fn upstream(
         max_session_keys: uint32(0),
         ..Default::default()
     }))
+}
+
+/// Builds the transport socket for a peer without a proxy.
+pub(super) fn plaintext() -> core::TransportSocket {
+    core::TransportSocket {
+        name: "envoy.transport_sockets.raw_buffer".to_owned(),
+        config_type: Some(core::transport_socket::ConfigType::TypedConfig(pack(RawBuffer {}))),
+    }
 }
 
 /// Builds the client context for a server outside the mesh, if it uses TLS.

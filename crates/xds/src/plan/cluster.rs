@@ -15,7 +15,7 @@ use higuma_policy::plan::{
 use super::{Address, Server};
 use crate::names;
 use crate::proxy::Proxy;
-use crate::world::{Endpoints, Preference, Service, Subset};
+use crate::world::{EndpointChoice, Endpoints, Preference, Service, Subset};
 
 /// How many clusters it takes to use all connections of an ingress or an egress. This also ends a forwarding loop.
 const CONNECTION_SHARES: u32 = 4;
@@ -52,6 +52,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) panic: Option<Panic>,
     /// Whether the peers are proxies, whose loss must be noticed within seconds.
     pub(crate) probes_peers: bool,
+    /// Whether its endpoints can include unmeshed ones, to which `tls` does not apply.
+    pub(crate) includes_unmeshed: bool,
 }
 
 /// The source of a cluster's endpoints.
@@ -130,6 +132,7 @@ impl ClusterPlan {
             name: name.clone(),
             stat_name: names::stat(name),
             probes_peers: discovery == Discovery::Eds,
+            includes_unmeshed: false,
             discovery,
             mesh: None,
             source: None,
@@ -184,7 +187,14 @@ impl ClusterPlan {
         subset: &Subset,
         client: &Dataplane,
     ) -> Arc<Endpoints> {
-        let endpoints = subset.endpoints_for(service, self.preference(client));
+        let choice = EndpointChoice {
+            preference: self.preference(client),
+            includes_unmeshed: self.includes_unmeshed,
+        };
+        let mut endpoints = subset.endpoints_for(service, choice);
+        if service.facts.has_session_affinity && self.balancer == LoadBalancer::default() {
+            endpoints = endpoints.pinned_for(&client.networking.address);
+        }
         if names::is_mirror(&self.name) { endpoints.for_mirror() } else { endpoints }
     }
 
@@ -234,6 +244,14 @@ impl ClusterPlan {
         let max_requests = is_remote.then_some(MAX_REQUESTS_PER_CONNECTION);
         let http = Some(HttpPool { max_requests, ..HttpPool::new(true, settings) });
         Self { http, ..Self::new(name, Discovery::Eds, settings) }
+    }
+
+    /// Adds the unmeshed endpoints of a service. They speak only its own HTTP version, which proxies accept too.
+    pub(super) fn include_unmeshed(&mut self, protocol: Option<Protocol>) {
+        self.includes_unmeshed = true;
+        if let Some(http) = &mut self.http {
+            http.is_http2 = matches!(protocol, Some(Protocol::Http2 | Protocol::Grpc));
+        }
     }
 
     /// Returns the cluster of a local application. Its name in statistics matches Kuma's.

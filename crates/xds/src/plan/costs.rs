@@ -178,7 +178,8 @@ fn endpoints_by_account(site: Site<'_>, service: &Service) -> BTreeMap<Account, 
         },
     };
 
-    let mut counts = BTreeMap::from([(local, service.members.instances.len() as u64)]);
+    let local_count = service.members.instances.len() + service.unmeshed.len();
+    let mut counts = BTreeMap::from([(local, local_count as u64)]);
     for remote in service.remotes() {
         let zone = Account {
             owner: Owner::Zone(remote.zone.clone()),

@@ -10,10 +10,10 @@ use higuma_policy::services::{ExternalEndpoint, Origination, Pem};
 use higuma_policy::{Destination, Protocol};
 
 use super::cluster::MirrorLimits;
-use super::{ClusterPlan, Discovery, HttpPool, Sidecar, UpstreamTls};
+use super::{ClusterPlan, Discovery, HttpPool, Sidecar, UnmeshedAccess, UpstreamTls};
 use crate::names;
 use crate::proxy::{HostPolicy, Problem, Proxy};
-use crate::world::{External, MeshSettings};
+use crate::world::{External, MeshSettings, ServiceFacts};
 
 /// Request headers that describe the mesh, and must not leave it.
 pub(crate) const PRIVATE_HEADERS: &[&str] =
@@ -123,11 +123,13 @@ impl ClusterPlan {
     }
 }
 
-/// What the clusters of an outbound depend on, and report, because of external servers.
+/// What the clusters of an outbound depend on, and report, because of servers outside the mesh.
 #[derive(Debug, Default)]
 pub(super) struct ExternalUse {
     /// The permissions that the sidecar enforces itself, and whether each allows it.
     permissions: Vec<(Arc<Access>, bool)>,
+    /// The services with unmeshed endpoints, and whether the sidecar may call those.
+    unmeshed: Vec<(Arc<ServiceFacts>, UnmeshedAccess)>,
     system_roots: Option<Arc<str>>,
     host: Option<HostPolicy>,
     /// The hashes of the external services that the sidecar may call.
@@ -140,6 +142,10 @@ impl ExternalUse {
     pub(super) fn is_direct(&self) -> bool {
         !self.permissions.is_empty()
     }
+
+    pub(super) fn unmeshed_access(&self) -> Option<UnmeshedAccess> {
+        self.unmeshed.iter().map(|(_, access)| *access).min()
+    }
 }
 
 impl Sidecar<'_> {
@@ -150,6 +156,7 @@ impl Sidecar<'_> {
 
     pub(super) fn has_same_use(&self, known: &ExternalUse) -> bool {
         known.permissions.iter().all(|(access, allowed)| self.is_permitted(access) == *allowed)
+            && known.unmeshed.iter().all(|(facts, access)| self.unmeshed_access(facts) == *access)
             && (!known.is_direct() || known.system_roots == self.proxy.system_roots)
             && known.host.is_none_or(|host| host == self.proxy.host)
     }
@@ -207,6 +214,14 @@ impl Sidecar<'_> {
                 ..ClusterPlan::service(&name, settings, facts.is_some_and(|it| it.is_remote))
             }
         };
+        if let Some(facts) = facts.filter(|facts| !facts.unmeshed.is_empty() && cluster.uses_eds())
+        {
+            let access = self.unmeshed_access(facts);
+            used.unmeshed.push((facts.clone(), access));
+            if access == UnmeshedAccess::Allowed {
+                cluster.include_unmeshed(facts.protocol);
+            }
+        }
         if let Some(port) = facts.and_then(|facts| facts.port.as_ref()) {
             cluster.stat_name = names::port_stat(&self.mesh_name, port);
         }

@@ -53,6 +53,12 @@ pub(crate) struct InboundLayout {
     uses_ecds: bool,
 }
 
+impl InboundLayout {
+    pub(crate) fn listener_name(&self) -> Arc<str> {
+        names::listener(true, self.address).into()
+    }
+}
+
 /// An inbound whose addresses are known.
 pub(super) struct BoundInbound<'a> {
     /// The position among the inbounds that policies select. Without one, all of the mesh may call it.

@@ -15,6 +15,7 @@ mod external;
 mod inbound;
 mod ingress;
 mod inspect;
+mod kubernetes;
 mod logs;
 mod metrics;
 mod outbound;
@@ -40,7 +41,7 @@ pub(crate) use logs::log_size;
 pub(crate) use outbound::{BoundOutbound, Discarded, Outbound};
 pub(crate) use resources::{
     Address, Authorization, Direction, EgressChain, FilterKind, FilterPlan, Handler, HostnamePlan,
-    HttpPlan, ListenerPlan, Refusal, RouteTable, Unmatched,
+    HttpPlan, ListenerPlan, Refusal, RouteTable, Unmatched, UnmeshedAccess,
 };
 pub(crate) use whole::WholeProxy;
 
@@ -298,6 +299,7 @@ fn sidecar(world: &World, proxy: &Proxy, add_implicit: impl FnOnce(&mut Sidecar<
     sidecar.report_refused_policies(&target);
     sidecar.report_unwritable_logs(&target);
     let applications = sidecar.add_inbounds(|_| true);
+    sidecar.check_kubernetes_services();
     sidecar.add_declared_outbounds();
     add_implicit(&mut sidecar);
     sidecar.add_metrics(target.inbounds.len().saturating_sub(1));

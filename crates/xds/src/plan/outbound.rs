@@ -479,6 +479,7 @@ impl Sidecar<'_> {
             has_producer_timeouts: outbound.has_producer_timeouts,
             is_virtual: self.is_virtual(address),
             external_servers: outbound.inputs.external.servers.iter().copied().collect(),
+            unmeshed: outbound.inputs.external.unmeshed_access(),
             ..ListenerPlan::new(self.proxy, Direction::Outbound, address, handler)
         };
         let listener = self.world.cache().listeners.intern(&listener);

@@ -10,6 +10,7 @@ use higuma_policy::plan::{
     Access, AccessLog, Client, ConnectionSettings, HeaderUpdate, PassthroughMatch, Rate,
     RequestLimit, RoutePlan, TlsParams, Tracing,
 };
+use serde::{Deserialize, Serialize};
 
 use crate::cache::Shared;
 use crate::names;
@@ -46,7 +47,16 @@ pub(crate) struct ListenerPlan {
     pub(crate) has_producer_timeouts: bool,
     /// For an outbound, the sorted hashes of the external services that the sidecar connects to itself.
     pub(crate) external_servers: Vec<u64>,
+    /// Set for an outbound to services with unmeshed endpoints.
+    pub(crate) unmeshed: Option<UnmeshedAccess>,
     pub(crate) handler: Handler,
+}
+
+/// Whether a sidecar's passthrough settings let an outbound call all of its unmeshed endpoints.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(crate) enum UnmeshedAccess {
+    Denied,
+    Allowed,
 }
 
 impl ListenerPlan {
@@ -78,6 +88,7 @@ impl ListenerPlan {
             limits_connections: proxy.limits_connections,
             has_producer_timeouts: false,
             external_servers: Vec::new(),
+            unmeshed: None,
             handler,
         }
     }

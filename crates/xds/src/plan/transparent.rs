@@ -23,6 +23,9 @@ use crate::names;
 use crate::proxy::Problem;
 use crate::world::{Service, ServiceOwner, VipClaim};
 
+const API_SERVER_CLUSTER: &str = "outbound:passthrough:kubernetes";
+const API_SERVER_PORT: u16 = 443;
+
 /// The services whose instances are called at their own addresses, by name.
 type DirectServices<'a> = BTreeMap<&'a str, &'a Service>;
 
@@ -52,6 +55,7 @@ impl<'a> Sidecar<'a> {
     pub(super) fn add_transparent(&mut self) {
         let Some(settings) = self.dataplane.networking.transparent() else { return };
         self.add_redirect_listeners();
+        self.add_api_server();
 
         let mut direct_services = DirectServices::new();
         for service in self.mesh.reachable(&self.proxy.key) {
@@ -111,7 +115,8 @@ impl<'a> Sidecar<'a> {
         }
         let is_open =
             direction == Direction::Outbound && (passthrough.is_ok() || !allowed.is_empty());
-        let closed = if is_open { self.mesh.cluster_ips.clone() } else { Arc::default() };
+        let closed =
+            if is_open { self.mesh.closed_ips_for(&self.proxy.key) } else { Arc::default() };
         let handler = Handler::Redirected(Unmatched { closed, allowed, others: passthrough });
         let listener = ListenerPlan::new(self.proxy, direction, address, handler);
         self.plan.listeners.push(self.world.cache().listeners.intern(&listener));
@@ -140,26 +145,65 @@ impl<'a> Sidecar<'a> {
     }
 
     /// Adds outbounds on the addresses that Kubernetes' DNS returns for a service, and on those of its
-    /// external servers. A headless Service is added to `direct` instead.
-    fn add_cluster_outbounds(&mut self, service: &Arc<str>, direct: &mut DirectServices<'a>) {
-        let servers = self.mesh.service(service).into_iter().flat_map(|it| it.intercepted());
-        let servers =
-            servers.filter_map(|it| Some(SocketAddr::new(it.address.parse().ok()?, it.port)));
-        // Calls to loopback are never redirected.
-        let servers = servers.filter(|address| !address.ip().is_loopback()).map(Some);
-        for address in self.world.cluster_addresses(service).chain(servers) {
-            let Some(address) = address.map(|address| (address.ip(), address.port())) else {
-                if let Some(service) = self.mesh.service(service)
-                    && self.charge_headless(service)
-                {
-                    direct.insert(&service.name, service);
-                }
-                self.plan.direct_access.push(service.clone());
-                continue;
-            };
+    /// external servers. Adds the service to `direct` if the application calls its pods' addresses.
+    fn add_cluster_outbounds(&mut self, name: &Arc<str>, direct: &mut DirectServices<'a>) {
+        let service = self.mesh.service(name).map(Arc::as_ref);
+        // By default, ingress controllers choose among a Service's endpoints themselves.
+        let is_gateway = self.dataplane.networking.gateway.is_some();
+
+        let mut addresses = Vec::new();
+        let mut calls_pods = false;
+        for port in self.world.cluster_ports(name) {
+            calls_pods |= is_gateway || port.spec.addresses.is_empty();
+            if port.is_intercepted(&self.mesh_name, service) {
+                addresses.extend(port.spec.addresses.iter().map(|ip| (*ip, port.port.port)));
+            }
+        }
+        for server in service.into_iter().flat_map(Service::intercepted) {
+            // Calls to loopback are never redirected.
+            if let Ok(ip) = server.address.parse::<IpAddr>()
+                && !ip.is_loopback()
+            {
+                addresses.push((ip, server.port));
+            }
+        }
+
+        if calls_pods {
+            if let Some(service) = service
+                && self.charge_headless(service)
+            {
+                direct.insert(&service.name, service);
+            }
+            self.plan.direct_access.push(name.clone());
+        }
+
+        let destination = Destination { service: name.clone(), tags: Tags::new() };
+        for address in addresses {
             if self.bind(address).is_ok() {
-                let destination = Destination { service: service.clone(), tags: Tags::new() };
                 self.add_outbound(address, &destination);
+            }
+        }
+    }
+
+    /// Keeps the Kubernetes API server reachable without passthrough.
+    fn add_api_server(&mut self) {
+        let Some(service) = self.world.api_server() else { return };
+        if self.passes_everything_through() {
+            return;
+        }
+
+        let cluster = ClusterPlan::original_destination(&API_SERVER_CLUSTER.into());
+        let route = self.route_to_original_destination(&cluster);
+        self.plan.clusters.push(route.cluster);
+        for ip in &service.addresses {
+            let address = (*ip, API_SERVER_PORT);
+            if self.bind(address).is_ok() {
+                let handler = Handler::Direct(route.filter.clone());
+                let listener = ListenerPlan {
+                    is_virtual: true,
+                    ..ListenerPlan::new(self.proxy, Direction::Outbound, address, handler)
+                };
+                self.plan.listeners.push(self.world.cache().listeners.intern(&listener));
             }
         }
     }
@@ -277,6 +321,11 @@ impl<'a> Sidecar<'a> {
         });
         let cluster =
             ClusterPlan { tls, connect_timeout, ..ClusterPlan::original_destination(&name) };
+        self.route_to_original_destination(&cluster)
+    }
+
+    fn route_to_original_destination(&self, cluster: &ClusterPlan) -> DirectRoute {
+        let name = cluster.name.clone();
         let kind = FilterKind::TcpProxy {
             awaits_handshake: false,
             clusters: vec![(name.clone(), 1)],
@@ -291,7 +340,7 @@ impl<'a> Sidecar<'a> {
         let filter = FilterPlan { name: name.clone(), stat_prefix: name, kind };
         let cache = self.world.cache();
         DirectRoute {
-            cluster: cache.clusters.intern(&cluster),
+            cluster: cache.clusters.intern(cluster),
             filter: cache.filters.intern(&filter),
         }
     }

@@ -30,8 +30,10 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 };
 
 use crate::config::{Config, Encoded, NamedResource, ResourceType, ResourceUpdate, Resources};
+use crate::dependencies::PlanState;
 use crate::envoy::chains;
 use crate::names;
+use crate::plan::InboundLayout;
 use crate::world::Versions;
 use handshakes::StaleHandshakes;
 use in_flight::{AckStatus, InFlight};
@@ -262,6 +264,23 @@ impl Session {
     /// secrets. A new Envoy starts listening before it sends the last of these responses.
     pub fn are_listeners_warm(&self) -> bool {
         order::are_listeners_warm(self)
+    }
+
+    /// Returns whether a new Envoy accepts calls. A sidecar also needs its certificate, and the listener of at least
+    /// one of the inbounds in `plan`.
+    pub fn accepts_calls(&self, plan: &PlanState) -> bool {
+        if !self.are_listeners_warm() {
+            return false;
+        }
+
+        // A patch can replace a listener by one with another name.
+        let listeners = self.subscription(ResourceType::Listener);
+        let is_open = |name: Arc<str>| listeners.has(&name) || !listeners.table().is_desired(&name);
+        let has_inbound = plan.inbounds.iter().map(InboundLayout::listener_name).any(is_open);
+
+        let secrets = self.subscription(ResourceType::Secret);
+        let has_certificates = secrets.table().subscribed().all(|name| secrets.has(name));
+        plan.inbounds.is_empty() || (has_inbound && has_certificates)
     }
 
     /// Returns the rejected resources that have not changed since, ordered by type and name.

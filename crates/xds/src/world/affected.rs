@@ -106,6 +106,7 @@ fn add_resource(key: &Key, before: &World, after: &World, affected: &mut Affecte
         }
         // A zone token may have been revoked, and a stream checks its token whenever it replans.
         Kind::GlobalSecret => affected.ingresses = true,
+        Kind::ClusterService => after.add_cluster_service_users(key.name(), before, affected),
         Kind::Dataplane => {
             let lookup = |mesh: Option<&MeshWorld>| {
                 let mesh = mesh?;

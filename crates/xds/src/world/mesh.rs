@@ -1,7 +1,6 @@
 //! The index of one mesh.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -15,6 +14,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::ServiceUpdate;
 use super::catalog::{Catalog, JoinedPorts};
+use super::cluster::ClosedIps;
 use super::scope::{Callers, RouteReach, Scope};
 use super::service::{InstanceId, Members, Service, ServiceFacts};
 use crate::proxy::Problem;
@@ -88,8 +88,7 @@ pub(crate) struct MeshWorld {
     pub(super) scopes: OrdMap<Key, Arc<Scope>>,
     /// The callers of each service that has instances or still holds a host name.
     pub(super) callers: OrdMap<Arc<str>, Arc<Callers>>,
-    /// With strict mTLS, the cluster IPs of its services, in order.
-    pub(crate) cluster_ips: Arc<[IpAddr]>,
+    pub(super) closed_ips: ClosedIps,
 }
 
 impl MeshWorld {

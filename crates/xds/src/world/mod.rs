@@ -49,13 +49,16 @@ pub use generated::ServiceUpdate;
 pub use hostnames::HostClaim;
 
 pub(crate) use catalog::lookup_key;
+pub(crate) use cluster::ClusterAddress;
 pub(crate) use egress::RouteBudget;
 pub(crate) use external::External;
 pub(crate) use mesh::MeshWorld;
 pub(crate) use owner::ServiceOwner;
 pub(crate) use service::{Instance, MeshSettings, Service, ServiceFacts, includes};
 pub(crate) use sni_routes::{Demand, Fallback, SniRoute};
-pub(crate) use subset::{Endpoint, Endpoints, Preference, Subset, remote_endpoints};
+pub(crate) use subset::{
+    Endpoint, EndpointChoice, Endpoints, Preference, Subset, remote_endpoints,
+};
 
 use crate::plan::PlanCache;
 use crate::proxy::{Impact, Problem};

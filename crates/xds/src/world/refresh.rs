@@ -12,6 +12,7 @@ use imbl::OrdMap;
 
 use super::affected::{Affected, ServiceKey};
 use super::catalog::lookup_key;
+use super::cluster::ClusterPort;
 use super::external::{ExternalCache, add_egresses};
 use super::service::{Service, ServiceDiff};
 use super::update::{decode, ignored};
@@ -193,6 +194,10 @@ impl World {
     /// Rebuilds the stale services of a mesh and returns the effects.
     pub(super) fn refresh(&mut self, name: &Arc<str>, mut stale: Stale) -> Affected {
         let mut affected = Affected::default();
+        if stale.all_services {
+            stale.services.extend(self.unmeshed_services(name));
+        }
+
         let Some(mesh) = self.meshes.get_mut(name) else { return affected };
         for lookup in &stale.lookups {
             affected.services.insert((name.clone(), lookup.clone()));
@@ -232,7 +237,7 @@ impl World {
         }
         self.refresh_scopes(name, &stale, &mut affected);
         if stale.all_services || !stale.names.is_empty() {
-            self.refresh_cluster_ips(name, &mut affected);
+            self.refresh_closed_ips(name, &mut affected);
         }
 
         if self.mesh(name).is_some_and(MeshWorld::is_empty) {
@@ -262,7 +267,12 @@ impl World {
                 (&s.ports, &s.hosts, &s.facts.port, &s.facts.externals, &s.facts.namespaces)
             })
         });
-        stale.names.extend((old != new).then(|| service.clone()));
+        let changes_interception = before.as_deref().map(Service::requires_interception)
+            != after.as_ref().map(Service::requires_interception)
+            && self.cluster_ports(service).iter().any(|port| port.port.unmeshed.is_some());
+        if old != new || changes_interception {
+            stale.names.insert(service.clone());
+        }
         self.replace_host_claims(before.as_deref(), after.as_ref());
         affected.add_service(key.clone(), diff);
         let Some(mesh) = self.meshes.get_mut(name) else { return };
@@ -278,7 +288,7 @@ impl World {
         };
     }
 
-    /// Returns `None` for a service that has no members and is not a port of a resource.
+    /// Returns `None` for a service that has no endpoints and is not a port of a resource.
     fn build(
         &self,
         (mesh_name, name): &ServiceKey,
@@ -290,15 +300,21 @@ impl World {
         let mut members = mesh.members.get(name).cloned().unwrap_or_default();
         let egresses = settings.uses_egress.then(|| self.egresses.clone());
         add_egresses(&mut members, &externals, &egresses.clone().unwrap_or_default(), &self.zone);
+        let cluster_ports = self.cluster_ports(name);
+        let has_unmeshed = mesh.spec.is_some()
+            && cluster_ports.iter().any(|ClusterPort { port, .. }| {
+                *port.service == **name && port.unmeshed_in(mesh_name).is_some()
+            });
         let mut service = match mesh.catalog.port(name) {
             Some(port) => Service::for_port(port, &settings, members, omitted),
-            None if members.is_empty() && externals.is_empty() => return None,
+            None if members.is_empty() && externals.is_empty() && !has_unmeshed => return None,
             None => {
                 let subsets = mesh.route_subsets_for(name, &members);
                 Service::new(name, &settings, members, subsets, omitted)
             }
         };
         service.add_externals(externals);
+        service.add_cluster_ports(&cluster_ports);
         service.egresses = egresses.filter(|_| service.facts.is_remote);
         self.add_hosts(mesh, &mut service);
         Some(service)

@@ -331,6 +331,11 @@ impl MeshWorld {
         if !self.is_strict() {
             return callers;
         }
+        // No permission applies to an unmeshed endpoint.
+        if self.facts(service).is_some_and(|facts| !facts.unmeshed.is_empty()) {
+            callers.remote.insert(ANY_SERVICE.to_owned());
+        }
+
         let (none, mut selections) = (Members::default(), Vec::<Selection>::new());
         let members = self.members.get(service).unwrap_or(&none);
 

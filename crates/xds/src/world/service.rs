@@ -11,6 +11,7 @@ use higuma_policy::services::ServicePort;
 use higuma_policy::{Destination, NAMESPACE_LABEL};
 use imbl::OrdMap;
 
+use super::cluster::ClusterAddress;
 use super::egress::{Egress, RouteRequest};
 use super::external::External;
 use super::hostnames::Host;
@@ -38,7 +39,7 @@ pub(crate) struct MeshSettings {
     pub(crate) locality_aware: bool,
 }
 
-/// An inbound of a Dataplane of this zone.
+/// An inbound of a Dataplane of this zone, or an unmeshed endpoint of a ClusterService.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Instance {
     pub(crate) dataplane: Key,
@@ -102,6 +103,8 @@ pub(crate) struct Service {
     pub(crate) name: Arc<str>,
     pub(crate) settings: MeshSettings,
     pub(crate) members: Members,
+    /// The Kubernetes endpoints without a proxy. Only the sidecars of this zone call them.
+    pub(crate) unmeshed: Vec<Arc<Instance>>,
     pub(crate) facts: Arc<ServiceFacts>,
     /// The ports on which its applications listen, in any zone.
     pub(crate) ports: Vec<u16>,
@@ -143,6 +146,10 @@ pub(crate) struct ServiceFacts {
     pub(crate) externals: Vec<Arc<External>>,
     /// If it has `externals`, the tag sets of its instances.
     pub(super) tag_sets: BTreeSet<Tags>,
+    /// The Kubernetes Services that contribute unmeshed endpoints, even if none is ready.
+    pub(crate) unmeshed: Vec<ClusterAddress>,
+    /// Whether its Kubernetes Service has `sessionAffinity: ClientIP`.
+    pub(crate) has_session_affinity: bool,
 }
 
 /// The local instances and remote endpoints of a service.
@@ -259,6 +266,7 @@ impl ServiceDiff {
             any: for_clients
                 || sni_routes
                 || (&before.members, &before.egresses) != (&after.members, &after.egresses)
+                || before.unmeshed != after.unmeshed
                 || before.lacks_hosts != after.lacks_hosts
                 || before.omitted_hosts != after.omitted_hosts,
             for_clients,
@@ -298,6 +306,7 @@ impl Service {
             name: name.clone(),
             settings: settings.clone(),
             members,
+            unmeshed: Vec::new(),
             facts: Arc::default(),
             hosts: Vec::new(),
             lacks_hosts: false,

@@ -9,6 +9,7 @@ use higuma_model::Key;
 use higuma_model::spec::{Tags, ZoneStatus};
 use higuma_policy::plan::Locality;
 
+use super::address::rank;
 use super::egress;
 use super::service::{Instance, RemoteEndpoints, Service, includes};
 use crate::config::Encoded;
@@ -21,6 +22,8 @@ const MAX_SCALE: u64 = 1_000;
 const AFFINITY_SCALE: f64 = 10_000.0;
 /// Bounds the cached variants of a subset, whose clients may have any tags.
 const MAX_PREFERENCES: usize = 256;
+/// With session affinity, how many endpoints have a priority of their own.
+const PINNED_ENDPOINTS: u32 = 2;
 
 /// The matching local instances, and the ingresses of other zones with matching instances.
 #[derive(Debug)]
@@ -31,8 +34,15 @@ pub(crate) struct Subset {
     pub(crate) mesh: Arc<str>,
     pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) problems: Vec<Problem>,
-    /// The endpoints for clients with a load balancing policy.
-    by_preference: Mutex<HashMap<Preference, Arc<Endpoints>>>,
+    /// The endpoints for the clients that do not make the default choice.
+    by_choice: Mutex<HashMap<EndpointChoice, Arc<Endpoints>>>,
+}
+
+/// What decides which endpoints of a subset a client gets, and in which order.
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct EndpointChoice {
+    pub(crate) preference: Option<Preference>,
+    pub(crate) includes_unmeshed: bool,
 }
 
 /// A client's locality policy, with its own value of each affinity tag.
@@ -50,6 +60,8 @@ pub(crate) struct Endpoints {
     pub(crate) localities: Localities,
     /// The labels by which retries avoid an endpoint.
     pub(crate) labels: BTreeMap<(IpAddr, u16), Vec<String>>,
+    /// The endpoints that have no proxy, and are called in plaintext.
+    pub(crate) unmeshed: BTreeSet<(IpAddr, u16)>,
     /// The share of healthy endpoints below which traffic spills over, in parts per million.
     pub(crate) failover_threshold: Option<u32>,
     /// The lazily encoded EDS resource.
@@ -64,6 +76,7 @@ impl Endpoints {
             name,
             localities,
             labels: BTreeMap::new(),
+            unmeshed: BTreeSet::new(),
             failover_threshold: None,
             encoded: OnceLock::new(),
             mirror: OnceLock::new(),
@@ -73,6 +86,7 @@ impl Endpoints {
     pub(crate) fn copy(&self, name: Arc<str>) -> Self {
         Self {
             labels: self.labels.clone(),
+            unmeshed: self.unmeshed.clone(),
             failover_threshold: self.failover_threshold,
             ..Self::new(name, self.localities.clone())
         }
@@ -81,6 +95,28 @@ impl Endpoints {
     /// Returns the same endpoints for the cluster of mirrored requests.
     pub(crate) fn for_mirror(&self) -> Arc<Self> {
         self.mirror.get_or_init(|| Arc::new(self.copy(names::mirror(&self.name).into()))).clone()
+    }
+
+    /// Returns the same endpoints with one of the preferred ones first, chosen by rendezvous hashing of the client's
+    /// address. Unlike a hashing load balancer, that needs no change of routes or TCP proxies.
+    pub(crate) fn pinned_for(&self, client: &str) -> Arc<Self> {
+        let mut ranked = Vec::new();
+        for ((priority, zone), endpoints) in &self.localities {
+            ranked.extend(endpoints.iter().map(|endpoint| (*priority, zone, *endpoint)));
+        }
+        ranked.sort_by_cached_key(|(priority, _, endpoint)| {
+            (*priority, rank(client, endpoint.address))
+        });
+
+        let mut localities = Localities::new();
+        for (position, (priority, zone, endpoint)) in (0_u32..).zip(ranked) {
+            let priority = priority + position.min(PINNED_ENDPOINTS);
+            localities.entry((priority, zone.clone())).or_default().push(endpoint);
+        }
+        Arc::new(Self {
+            localities: compact_priorities(localities),
+            ..self.copy(self.name.clone())
+        })
     }
 
     /// Returns the endpoints other than those at `excluded`.
@@ -132,7 +168,7 @@ impl Subset {
             ));
         }
         let name = names::cluster(&service.name, tags).into();
-        let localities = endpoints(service, tags, None, &mut problems);
+        let localities = endpoints(service, tags, None, &[], &mut problems);
         let endpoints =
             Endpoints { labels: labels(service, tags), ..Endpoints::new(name, localities) };
         let (service, tags, mesh) = (service.name.clone(), tags.clone(), settings.mesh.clone());
@@ -142,7 +178,7 @@ impl Subset {
             mesh,
             endpoints: Arc::new(endpoints),
             problems,
-            by_preference: Mutex::default(),
+            by_choice: Mutex::default(),
         }
     }
 
@@ -150,22 +186,31 @@ impl Subset {
     pub(crate) fn endpoints_for(
         &self,
         service: &Service,
-        preference: Option<Preference>,
+        choice: EndpointChoice,
     ) -> Arc<Endpoints> {
-        let Some(preference) = preference else { return self.endpoints.clone() };
-        let mut cache = self.by_preference.lock().unwrap_or_else(PoisonError::into_inner);
+        if choice == EndpointChoice::default() {
+            return self.endpoints.clone();
+        }
+
+        let mut cache = self.by_choice.lock().unwrap_or_else(PoisonError::into_inner);
         if cache.len() >= MAX_PREFERENCES {
             cache.clear();
         }
-        let build = |preference: &Preference| {
-            let localities = endpoints(service, &self.tags, Some(preference), &mut Vec::new());
-            Arc::new(Endpoints {
-                labels: self.endpoints.labels.clone(),
-                failover_threshold: Some(preference.locality.threshold),
-                ..Endpoints::new(self.endpoints.name.clone(), localities)
-            })
-        };
-        cache.entry(preference).or_insert_with_key(build).clone()
+        cache.entry(choice).or_insert_with_key(|choice| self.choose(service, choice)).clone()
+    }
+
+    fn choose(&self, service: &Service, choice: &EndpointChoice) -> Arc<Endpoints> {
+        let preference = choice.preference.as_ref();
+        let unmeshed =
+            if choice.includes_unmeshed { service.unmeshed_subset(&self.tags) } else { Vec::new() };
+
+        let localities = endpoints(service, &self.tags, preference, &unmeshed, &mut Vec::new());
+        Arc::new(Endpoints {
+            labels: self.endpoints.labels.clone(),
+            unmeshed: unmeshed.iter().map(|endpoint| (endpoint.address, endpoint.port)).collect(),
+            failover_threshold: preference.map(|preference| preference.locality.threshold),
+            ..Endpoints::new(self.endpoints.name.clone(), localities)
+        })
     }
 }
 
@@ -350,11 +395,12 @@ fn endpoints(
     service: &Service,
     tags: &Tags,
     preference: Option<&Preference>,
+    unmeshed: &[&Arc<Instance>],
     problems: &mut Vec<Problem>,
 ) -> Localities {
     let ready = service.members.instances.values().filter(|instance| instance.ready);
-    let local =
-        instances(service, ready.filter(|instance| includes(&instance.tags, tags)), problems);
+    let meshed = ready.filter(|instance| includes(&instance.tags, tags));
+    let local = instances(service, meshed.chain(unmeshed.iter().copied()), problems);
     let matching = matching_sets(service, tags);
     let (remote, scale) = remote_localities(service, tags, &matching, preference, &local, problems);
     let mut localities = local_endpoints(service, &local, scale);

@@ -191,7 +191,8 @@ impl World {
             self.track_host(key, &spec.networking.address);
         }
 
-        let ingress = Ingress { zone, key: key.clone(), spec, silent: resource.is_silent() };
+        let silent = resource.is_silent() || resource.is_starting();
+        let ingress = Ingress { zone, key: key.clone(), spec, silent };
         let ingress = Arc::new(ingress);
         self.ingresses.insert(key.clone(), ingress.clone());
         Ok(ingress)
@@ -394,7 +395,8 @@ impl World {
                 None => tags.remove(NAMESPACE_LABEL),
             };
             let (dataplane, tags) = (key.clone(), Arc::new(tags));
-            let (port, ready) = (inbound.port, inbound.is_ready());
+            let port = inbound.port;
+            let ready = inbound.is_ready() && !resource.is_starting();
             let service_port = inbound.application_port();
             let instance = Instance { dataplane, address, port, service_port, tags, ready, silent };
             let (world, id) = (self.meshes.entry(mesh.clone()).or_default(), (key.clone(), index));

@@ -5,7 +5,7 @@ use higuma_model::{Key, Labels, Metric, Operation};
 use higuma_xds::{World, available_services};
 
 use super::credentials::credential_label;
-use super::plan::Planner;
+use super::plan::{Planner, set_starting_label};
 use crate::replica::connected::{ConnectedProxy, ProxyTable};
 
 impl Planner<'_> {
@@ -45,6 +45,7 @@ impl Planner<'_> {
     fn register_ingress(&mut self, proxy: &ConnectedProxy, services: &[AvailableService]) {
         let mut document = proxy.verified.document().unpack();
         document.labels.extend(credential_label(proxy));
+        set_starting_label(&mut document, proxy);
         match serde_json::from_value::<ZoneIngress>(document.spec.into()) {
             Ok(mut ingress) => {
                 ingress.zone = self.role.zone().map_or_else(String::new, |zone| zone.to_string());

@@ -301,6 +301,16 @@ fn without_growth(document: Document, stored: &Resource) -> Vec<Document> {
     vec![with_inbounds(with_new_tags), with_inbounds(with_stored_tags)]
 }
 
+/// Keeps traffic away from a proxy that does not listen yet. One that gets none anyway is spared the second write.
+pub(super) fn set_starting_label(document: &mut Document, proxy: &ConnectedProxy) {
+    if proxy.starting && (document.kind.is_zone_proxy() || health::has_ready_inbound(document)) {
+        document.labels.insert(labels::STARTING.to_owned(), "true".to_owned());
+    } else {
+        // A pod's document may be a copy of the stored one.
+        document.labels.remove(labels::STARTING);
+    }
+}
+
 impl Planner<'_> {
     /// Stores a proxy, unless its owner has to wait.
     fn register(&mut self, key: &Key, proxy: &ConnectedProxy) {
@@ -331,12 +341,7 @@ impl Planner<'_> {
             ..Admission::new(snapshot, role, id, now)
         };
         let mut document = self.document(key, proxy);
-        if proxy.starting {
-            document.labels.insert(labels::STARTING.to_owned(), "true".to_owned());
-        } else {
-            // A pod's document may be a copy of the stored one.
-            document.labels.remove(labels::STARTING);
-        }
+        set_starting_label(&mut document, proxy);
         if key.kind().is_zone_proxy() {
             document.labels.extend(credential_label(proxy));
         }

@@ -1,6 +1,12 @@
 //! Traffic between zones.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+
 use higuma_e2e::*;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
 
 #[tokio::test]
 async fn route_change_preserves_cross_zone_traffic() -> Result<()> {
@@ -35,6 +41,75 @@ async fn traffic_survives_global_partition() -> Result<()> {
 
     lab.heal()?;
     lab.cli("wait --timeout 100s").ok().await?;
+    load.finish().await?;
+    lab.finish()
+}
+
+/// Answers every request as the instance `flaky`, with the current `status`.
+async fn serve_status(listener: TcpListener, status: Arc<AtomicU16>) -> Result<()> {
+    let mut connections = JoinSet::new();
+    loop {
+        let (stream, _) = listener.accept().await?;
+        let status = status.clone();
+        connections.spawn(async move {
+            let (reader, mut writer) = stream.into_split();
+            let mut lines = BufReader::new(reader).lines();
+            while let Some(line) = lines.next_line().await? {
+                if line.is_empty() {
+                    let status = status.load(Ordering::Relaxed);
+                    let body = r#"{"instance": "flaky"}"#;
+                    let length = body.len();
+                    let response =
+                        format!("HTTP/1.1 {status} -\r\ncontent-length: {length}\r\n\r\n{body}");
+                    writer.write_all(response.as_bytes()).await?;
+                }
+            }
+            anyhow::Ok(())
+        });
+    }
+}
+
+#[tokio::test]
+async fn instance_that_fails_its_http_probe_leaves_the_ingress() -> Result<()> {
+    let inbound = json!({
+        "port": port::INBOUND, "serviceAddress": "$LOCAL", "servicePort": port::APP,
+        "tags": {"kuma.io/service": "api", "kuma.io/protocol": "http"},
+        "serviceProbe": {"timeout": "10s", "http": {"path": "/health"}},
+    });
+    let networking = json!({"address": "$ADDRESS", "inbound": [inbound]});
+    let dataplane =
+        json!({"type": "Dataplane", "mesh": "default", "name": "flaky", "networking": networking});
+    let topology = Topology::new()
+        .globals(1)
+        .zone("east", 1)
+        .zone("west", 1)
+        .ingress("west")
+        .workload("east", Workload::new("web").upstream("api"))
+        .workload("west", Workload::new("api"))
+        .workload("west", Workload::new("flaky").dataplane(dataplane).without_app());
+    let lab = Lab::loopback(topology).await?;
+
+    let status = Arc::new(AtomicU16::new(200));
+    let mut server = JoinSet::new();
+    server.spawn(serve_status(lab.local("flaky", port::APP)?.listen()?, status.clone()));
+    let load = Load::start(&lab, &[("web", "api")])?;
+    load.wait_for("web", "flaky", 1).await?;
+    load.finish().await?;
+
+    // The ingress balances connections, each of which carries 100 requests.
+    status.store(503, Ordering::Relaxed);
+    let api = lab.upstream("web", "api")?;
+    eventually("only the healthy instance gets calls", || async {
+        for _ in 0..400 {
+            api.get("/").await?.ok()?;
+        }
+        Ok(())
+    })
+    .await?;
+
+    status.store(200, Ordering::Relaxed);
+    let load = Load::start(&lab, &[("web", "api")])?;
+    load.wait_for("web", "flaky", 1).await?;
     load.finish().await?;
     lab.finish()
 }

@@ -21,11 +21,11 @@ use higuma_model::{Key, Kind};
 use higuma_policy::plan::{self, Action, Fault, Limit, RequestTimeouts};
 use higuma_policy::{Destination, Protocol, Report, Severity, Tags};
 
-use super::{ClusterPlan, Outbound, Sidecar, find};
+use super::{ClusterPlan, Outbound, Sidecar, UnmeshedAccess, find};
 use crate::names;
 use crate::proxy::Proxy;
 use crate::rules::{applied, policy_ref};
-use crate::world::{Service, World, includes, remote_endpoints};
+use crate::world::{EndpointChoice, Service, World, includes, remote_endpoints};
 
 const ROUTE_KINDS: [Kind; 3] = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute, Kind::TrafficRoute];
 
@@ -113,8 +113,32 @@ impl Sidecar<'_> {
             trace.resources.push(names::backend(Some(to)));
             let mut backend = self.backend(&outbound, to, timeout, &mut trace.steps);
             backend.policy.clone_from(&policy);
-            trace.backends.push(backend);
+
+            let has_unmeshed = self.trace_unmeshed(to, &mut trace.steps);
+            if !has_unmeshed || backend.is_local || !backend.zones.is_empty() {
+                trace.backends.push(backend);
+            }
         }
+    }
+
+    /// Adds a step if a destination has unmeshed endpoints, and returns whether they get calls.
+    fn trace_unmeshed(&self, to: &Destination, steps: &mut Vec<Step>) -> bool {
+        let Some(service) = self.mesh.service(&to.service) else { return false };
+        if service.unmeshed_subset(&to.tags).is_empty() {
+            return false;
+        }
+
+        let is_allowed = self.unmeshed_access(&service.facts) == UnmeshedAccess::Allowed;
+        let subject = format!("{to} has endpoints without a sidecar");
+        if is_allowed {
+            let message = format!("{subject}, which are called in plaintext and are not checked");
+            steps.push(Step::unknown(Hop::Route, message));
+        } else {
+            let message =
+                format!("{subject}, which get no calls: allow the Service in a MeshPassthrough");
+            steps.push(Step::warning(Hop::Route, message));
+        }
+        is_allowed
     }
 
     fn backend(
@@ -189,7 +213,8 @@ impl Sidecar<'_> {
         steps: &mut Vec<Step>,
     ) {
         let (tags, preference) = (&subset(&backend.arrival), cluster.preference(self.dataplane));
-        let endpoints = service.subset(tags).endpoints_for(service, preference.clone());
+        let choice = EndpointChoice { preference: preference.clone(), includes_unmeshed: false };
+        let endpoints = service.subset(tags).endpoints_for(service, choice);
         let mut preferred = endpoints.localities.keys().filter(|(priority, _)| *priority == 0);
         let is_own = |zone: &Arc<str>| **zone == *self.world.zone();
         backend.is_local = preferred.clone().any(|(_, zone)| is_own(zone));

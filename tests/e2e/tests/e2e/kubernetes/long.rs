@@ -6,7 +6,7 @@ use std::time::Duration;
 use higuma_e2e::kubernetes::{Cluster, GLOBAL, MESH, ZONE, service};
 use higuma_e2e::*;
 
-use super::{HIGUMA, with_cluster};
+use super::{HIGUMA, joining, with_cluster};
 
 const CONTROL_PLANE: &str = "-l app.kubernetes.io/component=control-plane";
 
@@ -120,6 +120,12 @@ async fn change_policy(cluster: &Cluster, seconds: u8) -> Result<()> {
     let policy = json!({"apiVersion": "kuma.io/v1alpha1", "kind": "MeshTimeout",
         "metadata": {"name": "connect", "namespace": GLOBAL}, "spec": spec});
     cluster.apply("timeout.json", &policy.to_string()).await
+}
+
+#[tokio::test]
+async fn joining_and_leaving_fail_no_call_in_any_mode() -> Result<()> {
+    require!(Kubernetes);
+    with_cluster(joining::check_all_modes).await
 }
 
 #[tokio::test]

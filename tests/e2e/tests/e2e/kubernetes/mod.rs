@@ -1,5 +1,6 @@
 //! Higuma on a real Kubernetes cluster.
 
+mod joining;
 mod long;
 mod pod_security;
 mod resources;
@@ -30,6 +31,7 @@ async fn standalone_zone_runs_workloads() -> Result<()> {
         cluster.apply("mesh.yaml", MESH).await?;
         cluster.namespace("shop").await?;
         pod_security::check(cluster).await?;
+        joining::check(cluster).await?;
         resources::check_rendering(cluster).await?;
         resources::check_validation(cluster).await?;
         resources::check_denial_without_injectors(cluster).await?;

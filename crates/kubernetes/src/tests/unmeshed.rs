@@ -1,0 +1,126 @@
+use higuma_model::Role;
+
+use super::*;
+use crate::Placement;
+use crate::desired::Desired;
+
+fn ready(mut pod: Value) -> Value {
+    pod["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
+    pod
+}
+
+fn plain_pod() -> Value {
+    ready(json!({
+        "metadata": {"namespace": "shop", "name": "plain", "uid": "pod-2", "labels": {"app": "api"}},
+        "status": {"podIPs": [{"ip": "10.0.0.8"}]},
+    }))
+}
+
+/// Returns a cluster whose Service lists both `pod` and `plain_pod`.
+fn mixed_cluster(pods: &[Value]) -> Cluster {
+    let target = json!({"kind": "Pod", "name": "plain", "uid": "pod-2"});
+    let endpoint = json!({"addresses": ["10.0.0.8"], "targetRef": target});
+    let mut slice = slice(true);
+    slice["endpoints"].as_array_mut().unwrap().push(endpoint);
+    Cluster { pods: table(pods), slices: table(&[slice]), ..cluster() }
+}
+
+fn stored_dataplane() -> Resource {
+    let proxy = cluster().proxy(&identity(), &key(), &snapshot([]), true).unwrap();
+    stored(&proxy.document, Owner::zone("east"))
+}
+
+fn cluster_service(desired: &mut Desired, cluster: &Cluster, store: &[Resource]) -> Document {
+    let placement = Placement::new(Role::Standalone("east".into()), "system".to_owned(), &[]);
+    desired.update(cluster.clone(), &snapshot(store.to_vec()), &placement);
+    desired.entries.values().next().unwrap().document.clone().unwrap()
+}
+
+fn unmeshed(document: &Document) -> &Value {
+    &document.spec["ports"][0]["unmeshed"]
+}
+
+#[test]
+fn endpoints_are_listed_from_the_first_proxy_until_the_host_name_expires() {
+    let mut desired = Desired::default();
+    let mixed = mixed_cluster(&[pod(), plain_pod()]);
+    let outside = cluster_service(&mut desired, &mixed, &[]);
+    assert_eq!(*unmeshed(&outside), json!({"meshes": [], "protocol": "http", "groups": []}));
+
+    let joined = cluster_service(&mut desired, &mixed, &[stored_dataplane()]);
+    let tags = json!({"app": "api", "k8s.kuma.io/namespace": "shop"});
+    let group = json!({"tags": tags, "ready": ["10.0.0.8:8080"], "terminating": []});
+    assert_eq!(unmeshed(&joined)["groups"], json!([group]));
+
+    let vip = json!({"type": "Vip", "name": "api_shop_svc_80.mesh", "address": "240.0.0.1",
+        "services": {"default": "api_shop_svc_80"}});
+    let vip = stored(&Document::parse(vip).unwrap(), Owner::zone("east"));
+    let joined = stored(&joined, Owner::zone("east"));
+    let plain = mixed_cluster(&[plain_pod()]);
+    let left = cluster_service(&mut desired, &plain, &[joined.clone(), vip]);
+    assert_eq!(unmeshed(&left)["groups"][0]["ready"], json!(["10.96.0.7:80"]));
+
+    assert_eq!(cluster_service(&mut desired, &plain, &[joined]), outside);
+}
+
+#[test]
+fn pod_is_unmeshed_only_if_its_object_says_so() {
+    let mut successor = plain_pod();
+    successor["metadata"]["uid"] = "pod-3".into();
+    let mut unlabeled = plain_pod();
+    unlabeled["spec"]["initContainers"] = json!([{"name": "kuma-sidecar"}]);
+    let mut unregistered = plain_pod();
+    unregistered["metadata"]["labels"]["higuma.io/proxy"] = "sidecar".into();
+    let mut gateway = unregistered.clone();
+    gateway["metadata"]["annotations"] = json!({"kuma.io/gateway": "enabled"});
+    let mut excluded = unregistered.clone();
+    excluded["metadata"]["annotations"] = json!({"traffic.kuma.io/exclude-inbound-ports": "8080"});
+
+    let is_unmeshed = |pods: &[Value]| {
+        let cluster = mixed_cluster(pods);
+        let document = cluster_service(&mut Desired::default(), &cluster, &[stored_dataplane()]);
+        !unmeshed(&document).is_null()
+    };
+    assert!(!is_unmeshed(&[pod()]));
+    assert!(!is_unmeshed(&[pod(), successor]));
+    assert!(!is_unmeshed(&[pod(), unlabeled]));
+    assert!(!is_unmeshed(&[pod(), unregistered]));
+    assert!(is_unmeshed(&[pod(), gateway]));
+    assert!(is_unmeshed(&[pod(), excluded]));
+}
+
+#[test]
+fn service_without_a_selector_finds_pods_by_address() {
+    let mut service = service();
+    service["spec"]["selector"] = json!({});
+    let mut slice = slice(true);
+    let addresses = ["10.0.0.7", "192.0.2.1", "127.0.0.1", "169.254.169.254"];
+    slice["endpoints"] = addresses.iter().map(|address| json!({"addresses": [address]})).collect();
+    slice["ports"][0]["port"] = 9090.into();
+    let cluster = Cluster { services: table(&[service]), slices: table(&[slice]), ..cluster() };
+
+    assert_eq!(networking(&cluster)["inbound"][0]["port"], 9090);
+    let document = cluster_service(&mut Desired::default(), &cluster, &[stored_dataplane()]);
+    let group = json!({"tags": {}, "ready": ["192.0.2.1:9090"], "terminating": []});
+    assert_eq!(unmeshed(&document)["groups"], json!([group]));
+}
+
+#[test]
+fn last_meshed_pod_serves_until_its_unmeshed_replacement_is_stored() {
+    let mut terminating = ready(pod());
+    terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    let mut deselected = ready(pod());
+    deselected["metadata"]["labels"]["app"] = "old".into();
+
+    for leaving in [terminating, deselected] {
+        let cluster = mixed_cluster(&[leaving, plain_pod()]);
+        let is_ready = |store: Vec<Resource>| {
+            let proxy = cluster.proxy(&identity(), &key(), &snapshot(store), true).unwrap();
+            proxy.document.spec["networking"]["inbound"][0]["health"].is_null()
+        };
+        assert!(is_ready(vec![stored_dataplane()]));
+
+        let service = cluster_service(&mut Desired::default(), &cluster, &[stored_dataplane()]);
+        assert!(!is_ready(vec![stored_dataplane(), stored(&service, Owner::zone("east"))]));
+    }
+}

@@ -1,0 +1,264 @@
+//! The ClusterServices of a namespace, with the endpoints that have no proxy (ADR 0118). Performs no I/O.
+//!
+//! Sidecars call those endpoints in plaintext. So a pod counts as unmeshed only if its object says so, and never
+//! because it is unknown or has no Dataplane.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use higuma_model::spec::{
+    ClusterService, ClusterServicePort, Dataplane, EndpointGroup, Tags, UnmeshedEndpoints, Vip,
+};
+use higuma_model::{Key, Kind, Snapshot, vip};
+
+use crate::cluster::Cluster;
+use crate::objects::{EndpointState, Pod, Service, ServicePort, Slice};
+
+/// The unmeshed endpoints that the ports of one namespace share equally. Each takes about 2 KiB in every client.
+const MAX_ENDPOINTS: usize = 2048;
+/// The tags of one port's groups. Further endpoints get none.
+const MAX_TAG_BYTES: usize = 4 << 10;
+
+/// Returns the stored ClusterService of a Service, or an empty one.
+pub(crate) fn stored_service(snapshot: &Snapshot, namespace: &str, name: &str) -> ClusterService {
+    let key = Key::new(Kind::ClusterService, "", &format!("{name}.{namespace}"));
+    snapshot.get(&key).and_then(|stored| stored.decode().ok()).unwrap_or_default()
+}
+
+/// An endpoint of which some ports pass through no proxy.
+struct Endpoint<'a> {
+    address: IpAddr,
+    state: EndpointState,
+    pod: Option<&'a Pod>,
+    slice: &'a Slice,
+    unmeshed_ports: Vec<RangeInclusive<u16>>,
+}
+
+impl<'a> Endpoint<'a> {
+    fn new(slice: &'a Slice, address: IpAddr, state: EndpointState, pod: Option<&'a Pod>) -> Self {
+        let unmeshed_ports = match pod {
+            Some(pod) if pod.has_proxy && !pod.is_gateway() => pod.excluded_ports(),
+            _ => vec![RangeInclusive::new(1, u16::MAX)],
+        };
+
+        // The pod's event arrives before its EndpointSlice does.
+        let is_terminating = pod.is_some_and(|pod| pod.is_terminating);
+        let state = if is_terminating { state.max(EndpointState::Terminating) } else { state };
+        Self { address, state, pod, slice, unmeshed_ports }
+    }
+
+    /// Returns where calls to a Service's port arrive, unless a proxy gets them.
+    fn target(&self, port: &ServicePort) -> Option<SocketAddr> {
+        let number = *self.slice.ports.get(&port.name)?;
+        let is_unmeshed = self.unmeshed_ports.iter().any(|range| range.contains(&number));
+        is_unmeshed.then_some(SocketAddr::new(self.address, number))
+    }
+}
+
+/// A Service and its ClusterService.
+pub(crate) struct DerivedService<'a> {
+    pub(crate) name: &'a Arc<str>,
+    pub(crate) service: &'a Service,
+    pub(crate) spec: ClusterService,
+    endpoints: Vec<Endpoint<'a>>,
+}
+
+/// The objects and stored resources of one namespace.
+pub(crate) struct NamespaceView<'a> {
+    cluster: &'a Cluster,
+    snapshot: &'a Snapshot,
+    namespace: &'a str,
+    pods_by_address: BTreeMap<IpAddr, &'a Pod>,
+    has_proxies: bool,
+}
+
+impl<'a> NamespaceView<'a> {
+    pub(crate) fn new(cluster: &'a Cluster, snapshot: &'a Snapshot, namespace: &'a str) -> Self {
+        let mut pods_by_address = BTreeMap::new();
+        let mut has_proxies = cluster.pods.first_omitted(namespace).is_some();
+        for (_, pod) in cluster.pods.find(namespace, String::new()) {
+            has_proxies |= pod.has_proxy;
+            if !pod.uses_host_network {
+                pods_by_address.extend(pod.addresses.iter().map(|address| (*address, pod)));
+            }
+        }
+        Self { cluster, snapshot, namespace, pods_by_address, has_proxies }
+    }
+
+    /// Returns the Services that have TCP ports.
+    pub(crate) fn services(&self) -> Vec<DerivedService<'a>> {
+        let meshes_by_tag = LazyCell::new(|| self.meshes_by_tag());
+        let mut services = Vec::new();
+        let mut mixed_ports = 0;
+
+        for (name, service) in self.cluster.services.find(self.namespace, String::new()) {
+            let endpoints = self.endpoints(name, service);
+            let stored = LazyCell::new(|| stored_service(self.snapshot, self.namespace, name));
+
+            let mut ports = Vec::new();
+            for port in &service.ports {
+                let (tag, _) = self.cluster.service_tag((self.namespace, name), service, port.port);
+                let mut unmeshed = None;
+                if endpoints.iter().any(|endpoint| endpoint.target(port).is_some()) {
+                    let mut meshes = self.recent_meshes(name, &stored, &tag);
+                    meshes.extend(meshes_by_tag.get(&tag).into_iter().flatten().cloned());
+                    mixed_ports += usize::from(!meshes.is_empty());
+
+                    let protocol = port.protocol.to_owned();
+                    unmeshed = Some(UnmeshedEndpoints { meshes, protocol, groups: Vec::new() });
+                }
+                ports.push(ClusterServicePort { port: port.port, service: tag, unmeshed });
+            }
+
+            let spec = ClusterService {
+                addresses: service.addresses.clone(),
+                ports,
+                has_session_affinity: service.has_session_affinity,
+                is_exposed: service.is_exposed,
+                ignored_fields: service.ignored_fields.clone(),
+            };
+            if !spec.ports.is_empty() {
+                services.push(DerivedService { name, service, spec, endpoints });
+            }
+        }
+
+        let limit = MAX_ENDPOINTS.div_ceil(mixed_ports.max(1));
+        for service in &mut services {
+            self.add_groups(service, limit);
+        }
+        services
+    }
+
+    /// Returns whether a service tag has its host name in a mesh. It keeps that for an hour after its last instance.
+    pub(crate) fn holds_host_name(&self, mesh: &str, tag: &str) -> bool {
+        let Some(hostname) = vip::hostname(tag) else { return false };
+        let Some(stored) = self.snapshot.get(&Key::new(Kind::Vip, "", &hostname)) else {
+            return false;
+        };
+        let Ok(vip) = stored.decode::<Vip>() else { return false };
+        vip.services.get(mesh).is_some_and(|holder| holder == tag)
+    }
+
+    /// Returns whether the store has the MeshService of the Service `name`.
+    pub(crate) fn has_mesh_service(&self, mesh: &str, name: &str) -> bool {
+        let key = Key::new(Kind::MeshService, mesh, &format!("{name}.{}", self.namespace));
+        self.snapshot.get(&key).is_some()
+    }
+
+    /// Returns the meshes that have admitted a pod of the namespace, by the service tags of their inbounds.
+    fn meshes_by_tag(&self) -> BTreeMap<String, BTreeSet<String>> {
+        let mut meshes = BTreeMap::<String, BTreeSet<String>>::new();
+        for (name, pod) in self.cluster.pods.find(self.namespace, String::new()) {
+            let key = Key::new(Kind::Dataplane, pod.mesh(), &format!("{name}.{}", self.namespace));
+            let Some(stored) = self.snapshot.get(&key) else { continue };
+            let Ok(dataplane) = stored.decode::<Dataplane>() else { continue };
+
+            for inbound in &dataplane.networking.inbound {
+                let of_tag = meshes.entry(inbound.service().to_owned()).or_default();
+                of_tag.insert(pod.mesh().to_owned());
+            }
+        }
+        meshes
+    }
+
+    /// Returns the meshes that already use a port's unmeshed endpoints, and in which it still has a name. Removing
+    /// their listeners would close the connections to those endpoints.
+    fn recent_meshes(&self, name: &str, stored: &ClusterService, tag: &str) -> BTreeSet<String> {
+        let port = stored.ports.iter().find(|port| port.service == tag);
+        let Some(unmeshed) = port.and_then(|port| port.unmeshed.as_ref()) else {
+            return BTreeSet::new();
+        };
+
+        let mut meshes = unmeshed.meshes.clone();
+        meshes.retain(|mesh| self.holds_host_name(mesh, tag) || self.has_mesh_service(mesh, name));
+        meshes
+    }
+
+    /// Returns the endpoints of a Service that have unmeshed ports, with the ready ones first.
+    fn endpoints(&self, name: &str, service: &Service) -> Vec<Endpoint<'a>> {
+        // The clients of a headless Service call the endpoints' own addresses.
+        let Some(cluster_ip) = service.addresses.first() else { return Vec::new() };
+
+        let mut endpoints = Vec::new();
+        for slice in self.cluster.slices_of(self.namespace, name) {
+            for (pod_name, listed) in &slice.pods {
+                let pod = self.cluster.pods.get(self.namespace, pod_name);
+                if pod.is_some_and(|pod| pod.uid == listed.uid) {
+                    endpoints.push(Endpoint::new(slice, listed.address, listed.state, pod));
+                }
+            }
+            for (address, state) in &slice.addresses {
+                let pod = self.pods_by_address.get(address).copied();
+                endpoints.push(Endpoint::new(slice, *address, *state, pod));
+            }
+        }
+
+        endpoints.retain(|endpoint| !endpoint.unmeshed_ports.is_empty());
+        endpoints.retain(|endpoint| endpoint.address.is_ipv4() == cluster_ip.is_ipv4());
+        endpoints.retain(|endpoint| is_routable(endpoint.address));
+        endpoints.sort_by_key(|endpoint| (endpoint.state, endpoint.address));
+        endpoints.truncate(MAX_ENDPOINTS);
+        endpoints
+    }
+
+    /// Lists up to `limit` endpoints for each port that a mesh uses.
+    fn add_groups(&self, derived: &mut DerivedService<'_>, limit: usize) {
+        for (port, spec) in derived.service.ports.iter().zip(&mut derived.spec.ports) {
+            let Some(unmeshed) = &mut spec.unmeshed else { continue };
+            if unmeshed.meshes.is_empty() {
+                continue;
+            }
+
+            if self.has_proxies {
+                unmeshed.groups = self.groups(&derived.endpoints, port, limit);
+            } else {
+                // Kubernetes cannot select a meshed pod, so the choice is its own again.
+                let ready = vec![SocketAddr::new(derived.service.addresses[0], port.port)];
+                unmeshed.groups = vec![EndpointGroup { ready, ..EndpointGroup::default() }];
+            }
+        }
+    }
+
+    fn groups(
+        &self,
+        endpoints: &[Endpoint<'_>],
+        port: &ServicePort,
+        limit: usize,
+    ) -> Vec<EndpointGroup> {
+        let serving = endpoints.iter().filter(|endpoint| endpoint.state != EndpointState::NotReady);
+        let targets = serving.filter_map(|endpoint| Some((endpoint, endpoint.target(port)?)));
+
+        let mut groups = BTreeMap::<Tags, EndpointGroup>::new();
+        let mut tag_bytes = 0;
+        for (endpoint, target) in targets.take(limit) {
+            let mut tags = endpoint.pod.map(|pod| pod.tags(self.namespace)).unwrap_or_default();
+            if !groups.contains_key(&tags) {
+                tag_bytes += tags.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+                if tag_bytes > MAX_TAG_BYTES {
+                    tags = Tags::new();
+                }
+            }
+
+            let group = groups.entry(tags).or_default();
+            if endpoint.state == EndpointState::Ready {
+                group.ready.push(target);
+            } else {
+                group.terminating.push(target);
+            }
+        }
+        groups.into_iter().map(|(tags, group)| EndpointGroup { tags, ..group }).collect()
+    }
+}
+
+/// Returns false for an address that would lead a client to its own host or link.
+fn is_routable(address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    let is_link_local = match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    !is_link_local && !address.is_loopback() && !address.is_unspecified()
+}

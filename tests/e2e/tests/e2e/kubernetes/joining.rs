@@ -1,0 +1,345 @@
+//! Services that join the mesh, leave it, or stay partly outside it.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use higuma_e2e::kubernetes::{Cluster, MESH, service};
+use higuma_e2e::*;
+use tokio::sync::Mutex;
+
+use super::HIGUMA;
+
+const GUIDE: &str = include_str!("../../../../../docs/guides/kubernetes.md");
+const HTTP_PORT: u16 = 80;
+const TCP_PORT: u16 = 81;
+
+/// Follows the guide in the cluster's current mesh, and removes its pods afterwards.
+pub(super) async fn check(cluster: &Cluster) -> Result<()> {
+    let clients = Clients::deploy(cluster).await?;
+    follow_guide(&Namespace::create(cluster, "store").await?, &clients).await?;
+    check_mixed_service(&Namespace::create(cluster, "mixed").await?, &clients).await?;
+    cluster.run("kubectl delete namespace clients --wait=false").await?;
+    Ok(())
+}
+
+/// Installs a zone, and does the same without mTLS and with MeshServices.
+pub(super) async fn check_all_modes(cluster: &Cluster) -> Result<()> {
+    cluster
+        .run("helm install higuma deploy/chart -n kuma-system --create-namespace --wait")
+        .await?;
+    cluster.wait_for("kubectl get mesh default", "True").await?;
+    let clients = Clients::deploy(cluster).await?;
+    follow_guide(&Namespace::create(cluster, "plaintext").await?, &clients).await?;
+
+    for mode in ["Disabled", "Everywhere", "Exclusive"] {
+        cluster.apply("mesh.yaml", &format!("{MESH}  meshServices: {{mode: {mode}}}\n")).await?;
+
+        let name = mode.to_lowercase();
+        let mixed = Namespace::create(cluster, &format!("mixed-{name}")).await?;
+        check_mixed_service(&mixed, &clients).await.context(mode)?;
+        follow_guide(&Namespace::create(cluster, &name).await?, &clients).await.context(mode)?;
+    }
+    Ok(())
+}
+
+/// The networks of the calling pods, which are in the namespace `clients`.
+struct Clients {
+    meshed: Network,
+    gateway: Network,
+    unmeshed: Network,
+}
+
+impl Clients {
+    async fn deploy(cluster: &Cluster) -> Result<Self> {
+        cluster.namespace("clients").await?;
+
+        let mut gateway = demo_pod(cluster, "edge");
+        gateway["metadata"]["annotations"]["kuma.io/gateway"] = "enabled".into();
+        let deploy = async |name: &str, pod: Value| {
+            cluster.deploy("clients", &pod, &[]).await?;
+            let pid = cluster.pid(&format!("demo-app.*--instance {name}-pod")).await?;
+            anyhow::Ok(Network::from_pid(pid)?)
+        };
+        let (meshed, gateway, unmeshed) = tokio::try_join!(
+            deploy("caller", demo_pod(cluster, "caller")),
+            deploy("edge", gateway),
+            deploy("outsider", without_sidecar(demo_pod(cluster, "outsider"))),
+        )?;
+        Ok(Self { meshed, gateway, unmeshed })
+    }
+}
+
+struct Namespace<'a> {
+    cluster: &'a Cluster,
+    name: String,
+}
+
+impl<'a> Namespace<'a> {
+    async fn create(cluster: &'a Cluster, name: &str) -> Result<Self> {
+        cluster.run(&format!("kubectl create namespace {name}")).await?;
+        Ok(Self { cluster, name: name.to_owned() })
+    }
+
+    async fn kubectl(&self, arguments: &str) -> Result<String> {
+        self.cluster.run(&format!("kubectl -n {} {arguments}", self.name)).await
+    }
+
+    async fn cluster_ip(&self, service: &str) -> Result<IpAddr> {
+        let get = format!("get service {service} -o jsonpath={{.spec.clusterIP}}");
+        Ok(self.kubectl(&get).await?.parse()?)
+    }
+
+    /// Runs the shell block under a heading of the guide, and waits until the replaced pods are gone.
+    async fn run_guide(&self, heading: &str) -> Result<()> {
+        let (_, section) =
+            GUIDE.split_once(&format!("# {heading}\n")).context("no such heading")?;
+        let (_, block) = section.split_once("```sh\n").context("no shell block")?;
+        let (script, _) = block.split_once("```").context("the block does not end")?;
+        self.cluster.run(&script.replace("shop", &self.name)).await?;
+
+        let deleted = "get pods -o jsonpath={..deletionTimestamp}";
+        eventually("the old pods are gone", || async {
+            ensure!(self.kubectl(deleted).await?.is_empty());
+            Ok(())
+        })
+        .await
+    }
+
+    async fn count_sidecars(&self) -> Result<usize> {
+        Ok(self.kubectl("get pods -l higuma.io/proxy -o name").await?.lines().count())
+    }
+
+    async fn delete(&self) -> Result<()> {
+        self.kubectl(&format!("delete namespace {} --wait=false", self.name)).await?;
+        Ok(())
+    }
+}
+
+/// Returns a pod of the demo application, which stops listening as soon as it is deleted.
+fn demo_pod(cluster: &Cluster, name: &str) -> Value {
+    let mut pod = cluster.pod(name);
+    pod["metadata"]["annotations"] = json!({"kuma.io/sidecar-drain-time": "2s"});
+    pod
+}
+
+fn without_sidecar(mut pod: Value) -> Value {
+    pod["metadata"]["labels"]["kuma.io/sidecar-injection"] = "disabled".into();
+    pod
+}
+
+/// Returns a pod that speaks only HTTP/1, on ports 8080 and 8081. It is slow to start, and has the `preStop` hook
+/// that a rollout needs even without a mesh.
+fn httpd_pod(cluster: &Cluster) -> Value {
+    let script = r#"echo '{"instance": "httpd"}' >/tmp/index.html; sleep 3
+        httpd -p 8081 -h /tmp; exec httpd -f -p 8080 -h /tmp"#;
+
+    let mut pod = demo_pod(cluster, "httpd");
+    let container = &mut pod["spec"]["containers"][0];
+    container["command"] = json!(["catatonit", "--", "sh", "-c"]);
+    container["args"] = json!([script]);
+    container["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 6}}});
+    pod
+}
+
+async fn follow_guide(namespace: &Namespace<'_>, clients: &Clients) -> Result<()> {
+    let cluster = namespace.cluster;
+    let mut httpd_service = service("httpd");
+    let ports = httpd_service["spec"]["ports"].as_array_mut().context("no ports")?;
+    ports.push(json!({"name": "tcp", "port": TCP_PORT, "targetPort": 8081}));
+
+    let deploy =
+        async |pod: Value, service: Value| cluster.deploy(&namespace.name, &pod, &[service]).await;
+    tokio::try_join!(
+        deploy(httpd_pod(cluster), httpd_service),
+        deploy(demo_pod(cluster, "abrupt"), service("abrupt")),
+    )?;
+
+    let httpd = namespace.cluster_ip("httpd").await?;
+    let abrupt = namespace.cluster_ip("abrupt").await?;
+    let meshed = [
+        clients.meshed.endpoint((httpd, HTTP_PORT)),
+        clients.meshed.endpoint((httpd, TCP_PORT)),
+        clients.meshed.endpoint((abrupt, HTTP_PORT)),
+    ];
+    let unmeshed = [HTTP_PORT, TCP_PORT].map(|port| clients.unmeshed.endpoint((httpd, port)));
+
+    let inside = Calls::start("meshed", &meshed).await?;
+    let outside = Calls::start("unmeshed", &unmeshed).await?;
+    namespace.run_guide("1. Allow its callers").await?;
+    namespace.run_guide("2. Restart its pods").await?;
+    assert_eq!(namespace.count_sidecars().await?, 2);
+    inside.check().await.context("while joining")?;
+    outside.finish().await.context("while joining")?;
+
+    namespace.run_guide("3. Require mTLS").await?;
+    inside.check().await.context("inside the mesh")?;
+
+    let keep_alive = Load::start_at("meshed", &clients.meshed.endpoint((abrupt, HTTP_PORT)));
+    namespace.run_guide("1. Allow its callers").await?;
+    let outside = Calls::start("unmeshed", &unmeshed).await?;
+    namespace.run_guide("Remove an application").await?;
+    assert_eq!(namespace.count_sidecars().await?, 0);
+    inside.check().await.context("while leaving")?;
+
+    namespace.kubectl("delete meshtls,meshtrafficpermission --all").await?;
+    cluster.run(&format!("{HIGUMA} wait --timeout 100s")).await?;
+    inside.finish().await.context("after leaving")?;
+    outside.finish().await.context("while leaving")?;
+    keep_alive.finish().await?;
+    namespace.delete().await
+}
+
+/// A client's calls to several endpoints, each on a new connection.
+struct Calls {
+    client: &'static str,
+    routes: Vec<Route>,
+}
+
+struct Route {
+    load: Load,
+    instance: String,
+}
+
+impl Calls {
+    async fn start(client: &'static str, endpoints: &[Endpoint]) -> Result<Self> {
+        let mut routes = Vec::new();
+        for endpoint in endpoints {
+            let call = || async { endpoint.get("/").await?.instance() };
+            let instance = eventually("the Service responds", call).await?;
+            routes.push(Route { load: Load::start_connections_at(client, endpoint), instance });
+        }
+        Ok(Self { client, routes })
+    }
+
+    /// Checks that calls still succeed, and that none has failed.
+    async fn check(&self) -> Result<()> {
+        for route in &self.routes {
+            route.load.check()?;
+            route.load.wait_for(self.client, &route.instance, 10).await?;
+        }
+        Ok(())
+    }
+
+    async fn finish(self) -> Result<()> {
+        self.check().await?;
+        for route in self.routes {
+            route.load.finish().await?;
+        }
+        Ok(())
+    }
+}
+
+/// Makes 20 calls, and returns each responding pod and how it was called.
+async fn responders(endpoint: &Endpoint) -> Result<Vec<String>> {
+    let mut responders = BTreeSet::new();
+    for _ in 0..20 {
+        let response = endpoint.get("/?headers").await?;
+        let transport = if response.body.contains("spiffe://") { "mTLS" } else { "plaintext" };
+        responders.insert(format!("{} in {transport}", response.instance()?));
+    }
+    Ok(Vec::from_iter(responders))
+}
+
+async fn wait_for_responders(endpoint: &Endpoint, expected: &[&str]) -> Result<()> {
+    eventually(&format!("the calls reach {expected:?}"), || async {
+        let actual = responders(endpoint).await?;
+        ensure!(actual == expected, "they reach {actual:?}");
+        Ok(())
+    })
+    .await
+}
+
+const MESHED: &str = "new-pod in mTLS";
+const UNMESHED: &str = "old-pod in plaintext";
+
+/// Calls a Service that has one pod with a sidecar and one without, in a mesh with strict mTLS.
+async fn check_mixed_service(namespace: &Namespace<'_>, clients: &Clients) -> Result<()> {
+    let cluster = namespace.cluster;
+    let name = &namespace.name;
+    namespace.kubectl(&format!("label namespace {name} kuma.io/sidecar-injection=enabled")).await?;
+
+    let mut both = service("both");
+    both["spec"]["selector"] = json!({"version": "pod"});
+    cluster.deploy(name, &without_sidecar(demo_pod(cluster, "old")), &[both]).await?;
+    let allow = json!({"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}});
+    apply(cluster, name, "MeshTrafficPermission", json!({"from": [allow]})).await?;
+
+    let endpoint = clients.meshed.endpoint((namespace.cluster_ip("both").await?, HTTP_PORT));
+    wait_for_responders(&endpoint, &[UNMESHED]).await?;
+    cluster.deploy(name, &demo_pod(cluster, "new"), &[]).await?;
+    wait_for_responders(&endpoint, &[MESHED, UNMESHED]).await?;
+
+    let pod_ip = namespace.kubectl("get pods -l app=new -o jsonpath={..status.podIP}").await?;
+    let pod = clients.gateway.endpoint((pod_ip.parse::<IpAddr>()?, 8080));
+    wait_for_responders(&pod, &[MESHED]).await?;
+
+    check_passthrough(namespace, &endpoint).await?;
+    check_service_fields(namespace, &endpoint).await?;
+
+    // The listener outlives the last meshed pod, and so do its connections.
+    let mut connection = endpoint.http().await?;
+    namespace.kubectl("delete deployment new --cascade=foreground").await?;
+    wait_for_responders(&endpoint, &[UNMESHED]).await?;
+    let response = connection.get("/").await?.ok()?;
+    ensure!(!response.headers.contains_key("connection"), "draining: {response:?}");
+    namespace.delete().await
+}
+
+async fn apply(cluster: &Cluster, namespace: &str, kind: &str, spec: Value) -> Result<()> {
+    let metadata = json!({"name": "test", "namespace": namespace});
+    let policy =
+        json!({"apiVersion": "kuma.io/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec});
+    cluster.apply("policy.json", &policy.to_string()).await
+}
+
+async fn check_passthrough(namespace: &Namespace<'_>, endpoint: &Endpoint) -> Result<()> {
+    let cluster = namespace.cluster;
+    let set_passthrough = async |settings: Value| {
+        apply(cluster, "kuma-system", "MeshPassthrough", json!({"default": settings})).await
+    };
+
+    let connection = Mutex::new(endpoint.http().await?);
+    set_passthrough(json!({"passthroughMode": "None"})).await?;
+    wait_for_responders(endpoint, &[MESHED]).await?;
+    eventually("the earlier connection closes", || async {
+        ensure!(connection.lock().await.get("/").await.is_err());
+        Ok(())
+    })
+    .await?;
+
+    let api_server = endpoint.network.endpoint(([10, 202, 0, 1], 443));
+    let response = eventually("the API server responds", || api_server.get("/")).await?;
+    ensure!(response.body.contains("HTTPS server"), "{response:?}");
+
+    let entry =
+        json!({"type": "IP", "value": endpoint.address.ip(), "port": HTTP_PORT, "protocol": "tcp"});
+    set_passthrough(json!({"passthroughMode": "Matched", "appendMatch": [entry]})).await?;
+    wait_for_responders(endpoint, &[MESHED, UNMESHED]).await?;
+
+    cluster.run("kubectl -n kuma-system delete meshpassthrough test").await?;
+    Ok(())
+}
+
+async fn check_service_fields(namespace: &Namespace<'_>, endpoint: &Endpoint) -> Result<()> {
+    let spec = json!({
+        "type": "NodePort",
+        "sessionAffinity": "ClientIP",
+        "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 60}},
+        "internalTrafficPolicy": "Local",
+        "trafficDistribution": "PreferClose",
+    });
+    namespace.kubectl(&format!("patch service both -p '{}'", json!({"spec": spec}))).await?;
+
+    let inspect = format!("{HIGUMA} inspect dataplanes -o json");
+    let problems = namespace.cluster.wait_for(&inspect, "refuses calls to the node ports").await?;
+    for field in ["sessionAffinityConfig", "internalTrafficPolicy", "trafficDistribution"] {
+        ensure!(problems.contains(&format!("ignore {field} of Service both")), "{problems}");
+    }
+
+    eventually("one pod gets all calls of a client", || async {
+        let actual = responders(endpoint).await?;
+        ensure!(actual == [MESHED] || actual == [UNMESHED], "they reach {actual:?}");
+        Ok(())
+    })
+    .await
+}
