@@ -119,6 +119,7 @@ e2e-long: build ## Run the slow end-to-end tests, including the Compose lab
 	@PATH=$$(scripts/unpack $(POSTGRES)) $(STEP) $@ $(RUN_LONG) $(E2E) -- long:: --skip upgrade:: --skip kubernetes::
 
 kubernetes: build ## Inject failures into a mesh on Kubernetes
+	-@scripts/setup-receivers
 	-@scripts/cluster setup
 	@$(STEP) $@ $(RUN_LONG) $(E2E) -- kubernetes::long::
 

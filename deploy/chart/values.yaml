@@ -1,10 +1,15 @@
 # Without values, the chart installs a standalone zone. Install at most one release per namespace.
 
+# Added to the release's pods and objects, except for CRDs, volume claims and admission policies.
+commonLabels: {}
+
 image:
   # The target `proxy` of deploy/Dockerfile. It serves all components and the sidecars.
   repository: higuma-proxy
   # Defaults to the chart's appVersion.
   tag: ""
+  # Pins the image, as sha256:….
+  digest: ""
   pullPolicy: IfNotPresent
   # For the release's own pods, as [{name: …}]. Applications need theirs in their own namespaces.
   pullSecrets: []
@@ -33,21 +38,47 @@ controlPlane:
     lifetime: 365d
     # The first certificate of a zone that has a global, from `higuma generate zone-credentials`.
     join: {ca: "", cert: "", key: ""}
+  # The Service of the REST API and of the proxies. Add an external address to tls.extraNames.
+  service:
+    type: ClusterIP
+    labels: {}
+    annotations: {}
+    externalTrafficPolicy: ""
+    loadBalancerClass: ""
+    loadBalancerIP: ""
+    loadBalancerSourceRanges: []
   # The Service through which zones reach a global control plane.
   globalZoneSyncService:
     type: LoadBalancer
+    port: 5685
     # 0 lets Kubernetes choose.
     nodePort: 0
+    labels: {}
     annotations: {}
+    externalTrafficPolicy: ""
+    loadBalancerClass: ""
+    loadBalancerIP: ""
+    loadBalancerSourceRanges: []
   persistence:
     size: 2Gi
     # Empty for the default class.
     storageClass: ""
+  # Stop the control plane but keep its pods and volumes, to restore a backup.
+  maintenance: false
+  # For files such as a roles file or a secrets key.
+  extraVolumes: []
+  extraVolumeMounts: []
   # Further flags, as in {HIGUMA_STATE_QUOTA: 1GiB}.
   envVars: {}
   resources:
     requests: {cpu: 100m, memory: 128Mi}
+  podDisruptionBudget: {enabled: true, maxUnavailable: 1}
+  podLabels: {}
   podAnnotations: {}
+  affinity: {}
+  # Defaults to spreading over nodes. A constraint without a labelSelector selects the component's pods.
+  topologySpreadConstraints: []
+  # The next three are also the defaults of the injector, the ingress, the egress and the backups.
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
@@ -58,6 +89,15 @@ injector:
   failurePolicy: Fail
   resources:
     requests: {cpu: 10m, memory: 32Mi}
+  envVars: {}
+  podDisruptionBudget: {enabled: true, maxUnavailable: 1}
+  podLabels: {}
+  podAnnotations: {}
+  affinity: {}
+  topologySpreadConstraints: []
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
 
 sidecar:
   tokenExpirationSeconds: 172800
@@ -65,6 +105,8 @@ sidecar:
   closeDeniedConnections: false
   resources:
     requests: {cpu: 20m, memory: 48Mi}
+  # Used only where a ResourceQuota requires a limit that no LimitRange, ContainerPatch or `resources` sets.
+  quotaLimits: {cpu: 1000m, memory: 512Mi}
 
 podSecurity:
   # Confine the pods of the namespaces with the label higuma.io/pod-security=baseline. Requires Kubernetes 1.30.
@@ -83,10 +125,25 @@ ingress:
   drainSeconds: 30
   service:
     type: LoadBalancer
+    port: 10001
     nodePort: 0
+    labels: {}
     annotations: {}
+    externalTrafficPolicy: ""
+    loadBalancerClass: ""
+    loadBalancerIP: ""
+    loadBalancerSourceRanges: []
   resources:
     requests: {cpu: 50m, memory: 64Mi}
+  envVars: {}
+  podDisruptionBudget: {enabled: true, maxUnavailable: 1}
+  podLabels: {}
+  podAnnotations: {}
+  affinity: {}
+  topologySpreadConstraints: []
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
 
 # A mesh uses it once it sets routing.zoneEgress.
 egress:
@@ -97,3 +154,46 @@ egress:
   closeDeniedConnections: false
   resources:
     requests: {cpu: 50m, memory: 64Mi}
+  envVars: {}
+  podDisruptionBudget: {enabled: true, maxUnavailable: 1}
+  podLabels: {}
+  podAnnotations: {}
+  affinity: {}
+  topologySpreadConstraints: []
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+rbac:
+  # Let the roles view, edit and admin cover the policies and MeshServices of their namespaces.
+  aggregate: true
+
+# Either kind of discovery also exposes the metrics of the ingress and the egress, without authentication.
+metrics:
+  # Add prometheus.io annotations to pods.
+  annotations: false
+  # Requires the Prometheus Operator.
+  podMonitor:
+    enabled: false
+    interval: 30s
+    labels: {}
+  # Include the sidecars. They need a MeshMetric with a Prometheus backend on its default port.
+  sidecars: true
+
+# Scheduled backups of a standalone zone or a global control plane. They contain private keys.
+backup:
+  enabled: false
+  schedule: "0 * * * *"
+  # The number of files to keep.
+  keep: 168
+  # Any volume source, such as {persistentVolumeClaim: {claimName: backups}}.
+  volume: {}
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+  podLabels: {}
+  podAnnotations: {}
+  affinity: {}
+  topologySpreadConstraints: []
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""

@@ -82,6 +82,13 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     };
     let index = args.kubernetes.pod_index;
     let store = store.map_err(|error| stateful_set::on_error(error, index, &args.data_dir))?;
+    if let Some(zone) = store.snapshot().standalone_zone() {
+        anyhow::bail!(
+            "data directory {} belongs to a standalone zone: start it with `higuma remote run --zone {zone}`",
+            args.data_dir.display()
+        );
+    }
+
     metrics.register(|registry| registry.register_collector(store.collector()));
     tracing::info!(cluster = %store.cluster_id(), rest = %args.rest_address(), "running");
 

@@ -31,11 +31,21 @@ pub(crate) enum DataDirError {
         dir.display()
     )]
     OtherZone { dir: PathBuf, owner: String, zone: String, key: Key },
+    #[error(
+        "data directory {} was restored from a global control plane: start it with `higuma global run`",
+        dir.display()
+    )]
+    Global { dir: PathBuf },
 }
 
 /// Rejects a directory of another zone or mode. A directory without proxies or meshes has no owner.
 pub(crate) fn check(role: &Role, snapshot: &Snapshot, dir: &Path) -> Result<(), DataDirError> {
     let dir = dir.to_owned();
+    let is_restored = snapshot.predecessors().len() > 0 && snapshot.upstream().is_none();
+    if is_restored && snapshot.of_kind(Kind::Mesh).any(|mesh| mesh.owner == Owner::Global) {
+        return Err(DataDirError::Global { dir });
+    }
+
     if let Some((resource, owner)) = find_foreign_resource(role, snapshot) {
         let (owner, key) = (owner.to_string(), resource.key.clone());
         let zone = role.zone().map_or_else(String::new, |zone| zone.to_string());

@@ -203,7 +203,7 @@ fn api(
         progress: Arc::new(LocalProgress { zone: zone.clone(), sync_state: sync_state.clone() }),
         quotas: zone.quotas.clone(),
         safe_mode: zone.safe_mode,
-        kubernetes: None,
+        kubernetes: zone.kubernetes.clone(),
         loopback: args.loopback(),
         localhost_is_admin: args.rest.localhost_is_admin,
         local_credential: Some(local_credential),

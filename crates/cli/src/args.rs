@@ -115,7 +115,7 @@ See docs/guides/migrate-from-kuma.md for the steps.")]
     Check(CheckArgs),
     /// Open the web GUI, signed in
     Gui(GuiArgs),
-    /// Back up the global control plane to a file
+    /// Back up a global control plane or a standalone zone
     Backup(BackupArgs),
     /// Restore a global cluster from a backup, or verify one
     Restore(RestoreArgs),

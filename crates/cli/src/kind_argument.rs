@@ -54,9 +54,11 @@ pub(crate) fn parse(input: &str) -> Result<Kind, String> {
     }
     match input.parse::<Kind>() {
         Ok(kind) => Ok(kind),
-        Err(known @ (UnknownKind::Unsupported(_) | UnknownKind::KongMesh(_))) => {
-            Err(known.to_string())
-        }
+        Err(
+            known @ (UnknownKind::Unsupported(_)
+            | UnknownKind::ContainerPatch
+            | UnknownKind::KongMesh(_)),
+        ) => Err(known.to_string()),
         Err(UnknownKind::Unknown { .. }) => {
             let known: Vec<_> = Kind::ALL.iter().map(|kind| kind.path()).collect();
             Err(format!("unknown type; use one of {}", known.join(", ")))

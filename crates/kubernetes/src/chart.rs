@@ -1,14 +1,17 @@
 //! Rendering of the Helm chart without Helm. Its templates use only Go's built-in functions, `toJson`,
-//! `join`, `list`, `repeat`, `fail` and `lookup`, which finds nothing here.
+//! `dict`, `join`, `list`, `mergeOverwrite`, `repeat`, `fail` and `lookup`, which finds nothing here.
 
 use gotmpl::{Template, TemplateError};
 use serde_json::{Value, json};
 
 const VALUES: &str = include_str!("../../../deploy/chart/values.yaml");
 const SCHEMA: &str = include_str!("../../../deploy/chart/values.schema.json");
-const TEMPLATES: [&str; 7] = [
+const TEMPLATES: &[&str] = &[
     include_str!("../../../deploy/chart/templates/_helpers.tpl"),
     include_str!("../../../deploy/chart/templates/control-plane.yaml"),
+    include_str!("../../../deploy/chart/templates/access.yaml"),
+    include_str!("../../../deploy/chart/templates/backup.yaml"),
+    include_str!("../../../deploy/chart/templates/monitoring.yaml"),
     include_str!("../../../deploy/chart/templates/injector.yaml"),
     include_str!("../../../deploy/chart/templates/ingress.yaml"),
     include_str!("../../../deploy/chart/templates/egress.yaml"),
@@ -42,12 +45,32 @@ pub fn render(namespace: &str, overrides: &[Value]) -> Result<String, ChartError
     let argument = |args: &[gotmpl::Value]| args.first().map(to_json).unwrap_or_default();
     let template = Template::new("chart")
         .func("toJson", move |args| Ok(argument(args).to_string().into()))
+        .func("dict", |args| Ok(from_json(&dict(args))))
+        .func("mergeOverwrite", |args| Ok(from_json(&merge_overwrite(args))))
         .func("join", |args| Ok(join(args).into()))
         .func("list", |args| Ok(args.to_vec().into()))
         .func("repeat", |args| Ok(repeat(args).into()))
         .func("lookup", |_| Ok(gotmpl::Value::Nil))
         .func("fail", move |args| Err(TemplateError::Exec(argument(args).to_string())));
     Ok(template.parse(&TEMPLATES.join("\n"))?.execute_to_string(&from_json(&data))?)
+}
+
+/// Helm's `dict KEY VALUE…`.
+fn dict(args: &[gotmpl::Value]) -> Value {
+    let mut fields = json!({});
+    for [key, value] in args.as_chunks::<2>().0 {
+        fields[crate::api::text(&to_json(key))] = to_json(value);
+    }
+    fields
+}
+
+/// Helm's `mergeOverwrite DICT…`, in which later values take precedence.
+fn merge_overwrite(args: &[gotmpl::Value]) -> Value {
+    let mut merged = json!({});
+    for fields in args.iter().map(to_json).filter(Value::is_object) {
+        json_patch::merge(&mut merged, &fields);
+    }
+    merged
 }
 
 /// Helm's `join SEPARATOR LIST`, for a list of strings.
@@ -92,10 +115,13 @@ fn check(value: &Value, schema: &Value, path: &str) -> Result<(), ChartError> {
         }
     }
 
-    let fields = value.as_object().filter(|_| schema["additionalProperties"] == false);
-    fields.into_iter().flatten().try_for_each(|(name, value)| {
-        check(value, &schema["properties"][name], format!("{path}.{name}").trim_start_matches('.'))
-    })
+    let Some(additional) = schema.get("additionalProperties") else { return Ok(()) };
+    for (name, field) in value.as_object().into_iter().flatten() {
+        let field_schema =
+            if additional.is_object() { additional } else { &schema["properties"][name] };
+        check(field, field_schema, format!("{path}.{name}").trim_start_matches('.'))?;
+    }
+    Ok(())
 }
 
 fn from_json(value: &Value) -> gotmpl::Value {

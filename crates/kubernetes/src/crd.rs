@@ -7,6 +7,7 @@ use higuma_model::{Author, Kind, Scope};
 use serde_json::{Map, Value, json};
 
 use crate::api::{GROUP, VERSION, plural};
+use crate::container_patch::OPERATIONS;
 
 pub(crate) const CONTAINER_PATCH: (&str, &str) = ("ContainerPatch", "containerpatches");
 const ANY: &str = "x-kubernetes-preserve-unknown-fields";
@@ -55,6 +56,11 @@ fn for_kind(kind: Kind) -> Value {
     let root =
         json!({"type": "object", "description": schema["description"], "properties": properties});
     let mut crd = definition((kind.name(), &plural(kind)), is_namespaced, &root);
+    if kind.info().is_target_ref_policy() || kind == Kind::MeshService {
+        // The kinds of an application's namespace. The chart's aggregated roles list the same.
+        crd["spec"]["names"]["categories"] = json!(["kuma", "kuma-policies"]);
+    }
+
     let column = |name: &str| {
         let path = format!(".status.conditions[?(@.type==\"{name}\")].status");
         json!({"name": name, "type": "string", "jsonPath": path})
@@ -69,7 +75,7 @@ fn for_kind(kind: Kind) -> Value {
 fn container_patch() -> Value {
     let string = |description: &str| json!({"type": "string", "description": description});
     let operation = json!({"type": "object", "required": ["op", "path"], "properties": {
-        "op": {"type": "string", "enum": ["add", "remove", "replace", "move", "copy"]},
+        "op": {"type": "string", "enum": OPERATIONS},
         "path": string("A JSON pointer into the container."),
         "value": string("The value for add and replace, encoded as JSON."),
         "from": string("The source pointer for move and copy."),

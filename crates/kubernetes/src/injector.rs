@@ -5,6 +5,7 @@ mod certificates;
 mod limits;
 pub(crate) mod pod;
 pub(crate) mod probes;
+mod quota;
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -131,6 +132,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
             .route("/validate", post(validate))
             .route("/labels", post(increment_generation))
             .route("/allowed-services", post(deny_service_names))
+            .route("/pod-mesh", post(check_pod_mesh))
             .route("/nesting", post(check_nesting))
             .route("/workload", post(check_workload))
             .layer(middleware::from_fn_with_state(limits::Limits::new(), limits::enforce))
@@ -214,7 +216,15 @@ async fn inject(State(injector): State<Arc<Injector>>, review: Review) -> Review
         };
         ensure!(pod["spec"].is_object(), "the review has no pod");
 
-        let (injected, warnings) = injection.apply(&pod)?;
+        let (mut injected, mut warnings) = injection.apply(&pod)?;
+        let limits = &sidecar.quota_limits;
+        if let Err(error) =
+            quota::add_required_limits(client, namespace, limits, &mut injected).await
+        {
+            warnings
+                .push(format!("the sidecar may lack the limits that a quota requires: {error}"));
+        }
+
         Ok((replace_changed_fields(&pod, &injected), warnings))
     })
     .await
@@ -245,6 +255,15 @@ async fn check_workload(review: Review) -> Review {
         let warnings =
             warnings.unwrap_or_else(|error| vec![format!("pods will be rejected: {error:#}")]);
         Ok((Default::default(), warnings))
+    })
+    .await
+}
+
+/// The API server calls it when the mesh label of an injected pod changes.
+async fn check_pod_mesh(review: Review) -> Review {
+    respond(review, async |_, pod| {
+        pod::check_mesh_label(&pod)?;
+        Ok((Default::default(), Vec::new()))
     })
     .await
 }

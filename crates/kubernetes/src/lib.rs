@@ -8,10 +8,12 @@
 //! API server ──AdmissionReview──► injector (a separate, stateless process)
 //! ```
 
+mod account;
 mod api;
 mod chart;
 mod cluster;
 mod collection;
+mod container_patch;
 mod crd;
 mod dataplane;
 mod desired;
@@ -27,11 +29,14 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod token;
+pub mod tunnel;
 mod unmeshed;
 mod watch;
 
+pub use account::{Account, AccountToken};
 pub use chart::{ChartError, render};
 pub use cluster::{Cluster, RejectedObject};
+pub use container_patch::check_container_patch;
 pub use crd::crds;
 pub use dataplane::{POD_UID_LABEL, PodError, PodProxy};
 pub use import::{Applied, Importer, Target, WriteError};

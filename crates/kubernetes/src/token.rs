@@ -38,6 +38,75 @@ fn decode_json(part: &str) -> Option<Value> {
     serde_json::from_slice(&decode(part)?).ok()
 }
 
+/// A token that claims to come from Kubernetes.
+pub(crate) struct UnverifiedToken<'a> {
+    signed: &'a str,
+    signature: &'a str,
+    header: Value,
+    claims: Value,
+}
+
+impl<'a> UnverifiedToken<'a> {
+    pub(crate) fn parse(token: &'a str) -> Option<Self> {
+        if token.len() > MAX_TOKEN_BYTES {
+            return None;
+        }
+
+        let (signed, signature) = token.rsplit_once('.')?;
+        let (header, claims) = signed.split_once('.')?;
+        let header = decode_json(header)?;
+        let claims = decode_json(claims)?;
+        claims.get(CLAIM)?;
+        Some(Self { signed, signature, header, claims })
+    }
+
+    fn unknown_key(&self) -> TokenError {
+        TokenError::UnknownKey(text(&self.header["kid"]).chars().take(32).collect())
+    }
+
+    /// Returns the claims, if the cluster with this JSON Web Key Set has issued the token.
+    pub(crate) fn verify_issuer(&self, keys: &[u8]) -> Result<&Value, TokenError> {
+        let keys: Value = serde_json::from_slice(keys).unwrap_or_default();
+
+        let mut error = self.unknown_key();
+        for key in items(&keys["keys"]).iter().filter(|key| key["kid"] == self.header["kid"]) {
+            if verify_signature(key, self.signed.as_bytes(), self.signature).is_none() {
+                error = TokenError::Signature;
+                continue;
+            }
+
+            // Clusters can share a signing key, for example if one is a clone of the other.
+            if keys.get(ISSUER_FIELD).is_some_and(|issuer| *issuer != self.claims["iss"]) {
+                return Err(TokenError::Malformed("the token has another cluster's issuer"));
+            }
+            return Ok(&self.claims);
+        }
+        Err(error)
+    }
+}
+
+/// Returns the time of a claim, or 1970 if it is missing.
+pub(crate) fn time(claims: &Value, name: &str) -> Timestamp {
+    Timestamp(claims[name].as_i64().unwrap_or_default().saturating_mul(1000))
+}
+
+pub(crate) fn check_validity(claims: &Value, now: Timestamp) -> Result<(), TokenError> {
+    let expiry = time(claims, "exp");
+    if now.0 >= expiry.0 {
+        return Err(TokenError::Expired(rfc3339(expiry)));
+    }
+
+    let start = time(claims, "nbf");
+    if now.0 + CLOCK_SKEW_SECONDS * 1000 < start.0 {
+        return Err(TokenError::NotYetValid(rfc3339(start)));
+    }
+    Ok(())
+}
+
+pub(crate) fn has_audience(claims: &Value, audience: &str) -> bool {
+    claims["aud"] == audience || items(&claims["aud"]).iter().any(|listed| listed == audience)
+}
+
 impl PodIdentity {
     /// Verifies a token. Returns `None` if it does not claim to come from Kubernetes.
     pub fn verify(
@@ -45,43 +114,26 @@ impl PodIdentity {
         snapshot: &Snapshot,
         now: Timestamp,
     ) -> Option<Result<Self, TokenError>> {
-        let (signed, signature) =
-            token.rsplit_once('.').filter(|_| token.len() <= MAX_TOKEN_BYTES)?;
-        let (header, claims) = signed.split_once('.')?;
-        let (header, claims) = (decode_json(header)?, decode_json(claims)?);
-        claims.get(CLAIM)?;
-        let unknown = TokenError::UnknownKey(text(&header["kid"]).chars().take(32).collect());
-        let mut result = Err(unknown);
+        let token = UnverifiedToken::parse(token)?;
+
+        let mut error = token.unknown_key();
         for (cluster, stored) in cluster_keys(snapshot) {
-            let keys = stored.secret().and_then(|keys| serde_json::from_slice(&keys.bytes).ok());
-            let keys: Value = keys.unwrap_or_default();
-            for key in items(&keys["keys"]).iter().filter(|key| key["kid"] == header["kid"]) {
-                match verify_signature(key, signed.as_bytes(), signature) {
-                    // Clusters can share a signing key, for example if one is a clone of the other.
-                    Some(()) if keys.get(ISSUER_FIELD).is_some_and(|it| *it != claims["iss"]) => {
-                        result =
-                            Err(TokenError::Malformed("the token has another cluster's issuer"));
-                    }
-                    Some(()) => return Some(Self::from_claims(cluster, &claims, now)),
-                    None => result = Err(TokenError::Signature),
-                }
+            let Some(keys) = stored.secret() else { continue };
+            match token.verify_issuer(&keys.bytes) {
+                Ok(claims) => return Some(Self::from_claims(cluster, claims, now)),
+                Err(TokenError::UnknownKey(_)) => {}
+                Err(other) => error = other,
             }
         }
-        Some(result)
+        Some(Err(error))
     }
 
     fn from_claims(cluster: &str, claims: &Value, now: Timestamp) -> Result<Self, TokenError> {
-        let time = |name: &str| claims[name].as_i64().unwrap_or_default();
-        let format = |name| rfc3339(Timestamp(time(name).saturating_mul(1000)));
-        if now.0 / 1000 >= time("exp") {
-            return Err(TokenError::Expired(format("exp")));
-        }
-        if now.0 / 1000 + CLOCK_SKEW_SECONDS < time("nbf") {
-            return Err(TokenError::NotYetValid(format("nbf")));
-        }
-        if claims["aud"] != AUDIENCE && !items(&claims["aud"]).iter().any(|aud| aud == AUDIENCE) {
+        check_validity(claims, now)?;
+        if !has_audience(claims, AUDIENCE) {
             return Err(TokenError::Malformed("the audience of the token is not higuma"));
         }
+
         let claim = |pointer| {
             let value = claims[CLAIM].pointer(pointer).and_then(Value::as_str).map(str::to_owned);
             value.ok_or(TokenError::Malformed("the token is not bound to a pod"))

@@ -14,7 +14,7 @@ use time::format_description::well_known::Rfc3339;
 use time::macros::format_description;
 
 use crate::kind::Scope;
-use crate::resource::{Labels, Timestamp};
+use crate::resource::{Labels, Timestamp, labels};
 use crate::violation::{Violation, Violations, path};
 use crate::{Key, Kind, Resource, Spec};
 
@@ -67,7 +67,7 @@ impl Document {
         let kind = take_kind(&mut fields).map_err(|violation| vec![violation])?;
         let name = take_string(&mut fields, "name", &mut violations);
         let mesh = take_string(&mut fields, "mesh", &mut violations);
-        let labels = take_labels(&mut fields, &mut violations);
+        let mut labels = take_labels(&mut fields, &mut violations);
         for computed in ["creationTime", "modificationTime", "kri"] {
             fields.remove(computed);
         }
@@ -83,6 +83,11 @@ impl Document {
         let mesh = match (kind.scope(), mesh.is_empty(), expected) {
             (Scope::Mesh, true, Some(expected)) => expected.mesh.to_owned(),
             (Scope::Mesh, true, None) => DEFAULT_MESH.to_owned(),
+            // Kuma ignores the field. It is kept as in the Kubernetes format, and validation warns about it.
+            (Scope::Global, false, _) if kind != Kind::Mesh || mesh == name => {
+                labels.entry(labels::MESH.to_owned()).or_insert(mesh);
+                String::new()
+            }
             (Scope::Global, false, _) => {
                 violations.add("mesh", format!("must not be set: {kind} is not mesh-scoped"));
                 String::new()

@@ -3,8 +3,11 @@
 use std::sync::LazyLock;
 
 use prost_reflect::prost::Message as _;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
+use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor};
 use serde_json::Value;
+
+use crate::duration::{parse_go, parse_proto};
+use crate::violation::path;
 
 /// The API of `envoy-types`. `make generate` updates it.
 const DESCRIPTORS: &[u8] = include_bytes!("envoy.descriptors");
@@ -38,13 +41,72 @@ pub fn decode(name: &str, bytes: &[u8]) -> Result<Value, InvalidMessage> {
     serde_json::to_value(message).map_err(invalid)
 }
 
-/// Encodes a message. The order of map entries is not deterministic.
+/// Encodes a message. As in Kuma, durations can also have Go's format. The order of map entries is not deterministic.
 ///
 /// # Errors
 /// Fails if a field is unknown or has the wrong type.
 pub fn encode(name: &str, json: &Value) -> Result<Vec<u8>, InvalidMessage> {
-    let message = DynamicMessage::deserialize(descriptor(name)?, json).map_err(invalid)?;
+    let descriptor = descriptor(name)?;
+    if let Ok(message) = DynamicMessage::deserialize(descriptor.clone(), json) {
+        return Ok(message.encode_to_vec());
+    }
+
+    let mut json = json.clone();
+    convert_durations(&descriptor, &mut json, "")?;
+
+    let message = DynamicMessage::deserialize(descriptor, &json).map_err(invalid)?;
     Ok(message.encode_to_vec())
+}
+
+/// Converts the durations in the message at the path `at` to seconds, and leaves all else to the decoder.
+fn convert_durations(
+    message: &MessageDescriptor,
+    json: &mut Value,
+    at: &str,
+) -> Result<(), InvalidMessage> {
+    let message = match message.full_name() {
+        "google.protobuf.Duration" => return convert_duration(json, at),
+        "google.protobuf.Any" => json["@type"].as_str().and_then(find),
+        _ => Some(message.clone()),
+    };
+    let Some(message) = message else { return Ok(()) };
+    let Value::Object(fields) = json else { return Ok(()) };
+
+    for (name, value) in fields {
+        let field =
+            message.get_field_by_json_name(name).or_else(|| message.get_field_by_name(name));
+        let Some(field) = field else { continue };
+        let Kind::Message(inner) = field.kind() else { continue };
+        let at = path::field(at, name);
+
+        match value {
+            Value::Object(entries) if field.is_map() => {
+                let Kind::Message(inner) = inner.map_entry_value_field().kind() else { continue };
+                for (key, entry) in entries {
+                    convert_durations(&inner, entry, &path::key(&at, key))?;
+                }
+            }
+            Value::Array(items) => {
+                for (index, item) in items.iter_mut().enumerate() {
+                    convert_durations(&inner, item, &path::index(&at, index))?;
+                }
+            }
+            _ => convert_durations(&inner, value, &at)?,
+        }
+    }
+    Ok(())
+}
+
+fn convert_duration(json: &mut Value, at: &str) -> Result<(), InvalidMessage> {
+    if json.is_null() || json.as_str().and_then(parse_proto).is_some() {
+        return Ok(());
+    }
+
+    let Some(duration) = json.as_str().and_then(parse_go) else {
+        return Err(invalid(format_args!("{at} must be a duration such as 250ms, 1.5s or 2m")));
+    };
+    *json = format!("{}.{:09}s", duration.as_secs(), duration.subsec_nanos()).into();
+    Ok(())
 }
 
 /// Merges canonical JSON as protobuf does: lists are appended, messages and maps are merged, and anything

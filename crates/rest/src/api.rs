@@ -68,7 +68,7 @@ pub struct Api {
     pub quotas: Arc<Quotas>,
     /// Whether to evaluate no resources, because one of them may crash the process.
     pub safe_mode: bool,
-    /// The Kubernetes watches of a global node. A zone reports on its own with its health.
+    /// `None` outside Kubernetes.
     pub kubernetes: Option<Watcher>,
     /// Whether proxies may be on loopback addresses.
     pub loopback: Loopback,

@@ -29,7 +29,7 @@ const MAX_QUEUED_CHUNKS: usize = 8;
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn backup(Call { api, parts, .. }: Call) -> Result<Response, ApiError> {
-    if api.role != Role::Global {
+    if matches!(api.role, Role::Zone(_)) {
         let detail = "a zone recovers its state from the global and from its proxies: back up the \
              global instead";
         return Err(ApiError::not_allowed(detail));

@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use higuma_model::{Key, Kind, Principal, Snapshot, Timestamp};
+use higuma_kubernetes::{Account, AccountToken};
+use higuma_model::{Key, Kind, Principal, Snapshot, Timestamp, rfc3339};
 use higuma_serve::Peer;
 use higuma_tokens::{TokenError, VerifiedCredential};
 use http::request::Parts;
@@ -58,6 +59,10 @@ enum AuthMethod {
     /// The local administrator's credential, or a loopback address with `--localhost-is-admin`.
     Local,
     Token(VerifiedCredential),
+    /// A token that Kubernetes has issued. Its rights do not depend on the roles file.
+    ServiceAccount {
+        expiry: Timestamp,
+    },
     Anonymous,
 }
 
@@ -82,6 +87,16 @@ impl Caller {
         Self { name: name.into(), groups, auth: AuthMethod::Token(token), roles: Arc::default() }
     }
 
+    pub(crate) fn from_service_account(token: AccountToken) -> Self {
+        let groups = match token.account {
+            Account::Admin => vec![ADMIN.into(), AUTHENTICATED.into()],
+            Account::Viewer => vec![AUTHENTICATED.into()],
+        };
+        let roles = Arc::new(Roles::read_only(&token.user));
+        let auth = AuthMethod::ServiceAccount { expiry: token.expiry };
+        Self { name: token.user.into(), groups, auth, roles }
+    }
+
     pub(crate) fn anonymous() -> Self {
         let groups = vec![UNAUTHENTICATED.into()];
         Self { name: ANONYMOUS.into(), groups, auth: AuthMethod::Anonymous, roles: Arc::default() }
@@ -96,25 +111,37 @@ impl Caller {
         self.auth == AuthMethod::Anonymous
     }
 
+    pub(crate) fn is_local_admin(&self) -> bool {
+        self.auth == AuthMethod::Local
+    }
+
     pub(crate) fn is_admin(&self) -> bool {
         self.groups.iter().any(|group| **group == *ADMIN)
     }
 
     pub(crate) fn bind(&mut self, roles: Arc<Roles>) {
-        self.roles = roles;
+        if !matches!(self.auth, AuthMethod::ServiceAccount { .. }) {
+            self.roles = roles;
+        }
     }
 
-    /// Returns the caller's token, if any.
+    /// Returns the caller's user token, if any.
     pub(crate) fn token(&self) -> Option<&VerifiedCredential> {
         match &self.auth {
             AuthMethod::Token(token) => Some(token),
-            AuthMethod::Local | AuthMethod::Anonymous => None,
+            AuthMethod::Local | AuthMethod::ServiceAccount { .. } | AuthMethod::Anonymous => None,
         }
     }
 
     /// Checks that the caller's token is still valid.
     pub(crate) fn revalidate(&self, snapshot: &Snapshot, now: Timestamp) -> Result<(), TokenError> {
-        self.token().map_or(Ok(()), |token| token.check(snapshot, now))
+        match &self.auth {
+            AuthMethod::Token(token) => token.check(snapshot, now),
+            AuthMethod::ServiceAccount { expiry } if now >= *expiry => {
+                Err(TokenError::Expired(rfc3339(*expiry)))
+            }
+            AuthMethod::ServiceAccount { .. } | AuthMethod::Local | AuthMethod::Anonymous => Ok(()),
+        }
     }
 
     /// Fails with 401 if the caller's token is revoked in `snapshot`, or has expired.

@@ -12,6 +12,7 @@ use higuma_api::cluster::{Cluster, Member};
 use higuma_api::progress::{Laggard, Notice, Propagation, ZoneProgress};
 use higuma_api::query::{Query, QueryError, RetainedResources, Versions, ZoneHealth};
 use higuma_api::quota::QuotaUsage;
+use higuma_kubernetes::Watcher;
 use higuma_model::spec::ZoneInsight;
 use higuma_model::{Key, Kind, Owner, Role, Snapshot, labels, unmatched_references};
 use higuma_store::{ProbedCluster, WriteError};
@@ -315,8 +316,13 @@ fn out_of_sync(name: &str, problem: &str) -> Finding {
     finding(Status::Fail, message, fix)
 }
 
+/// Returns the Kubernetes watches of a global node. A zone reports on its own with its health.
+fn global_watcher(api: &Api) -> Option<&Watcher> {
+    api.kubernetes.as_ref().filter(|_| api.role.zone().is_none())
+}
+
 fn unwatched(api: &Api) -> Vec<Finding> {
-    let Some(problem) = api.kubernetes.as_ref().and_then(|watcher| watcher.problem()) else {
+    let Some(problem) = global_watcher(api).and_then(Watcher::problem) else {
         return Vec::new();
     };
     let message = format!("node {}: {}", api.store.node(), shorten(&problem));
@@ -325,7 +331,7 @@ fn unwatched(api: &Api) -> Vec<Finding> {
 
 /// A standalone zone reports the same as a part of its health.
 fn undeleted(api: &Api, state: &Snapshot) -> Vec<Finding> {
-    let Some(watcher) = &api.kubernetes else { return Vec::new() };
+    let Some(watcher) = global_watcher(api) else { return Vec::new() };
     let Some(problem) = watcher.undeleted_mesh(state) else { return Vec::new() };
     vec![finding(Status::Fail, problem, "also delete the policies that zones own in it")]
 }

@@ -113,7 +113,7 @@ fn charge(
     if !caller.is_anonymous() {
         higuma_serve::http::authenticated(&parts.extensions, &caller.name);
     }
-    if caller.token().is_none() {
+    if caller.is_anonymous() || caller.is_local_admin() {
         return Ok(None);
     }
     api.credentials.record(caller);
@@ -132,6 +132,14 @@ async fn authenticate(api: &Api, parts: &Parts) -> Result<Caller, ApiError> {
         && token.starts_with(local_admin::TOKEN_PREFIX)
     {
         return local_admin::authenticate(api, parts, token);
+    }
+
+    if let Some(watcher) = &api.kubernetes
+        && let Some(token) = tokens::bearer_token(&parts.headers)?
+        && let Some(verified) = watcher.verify_account(token, now())
+    {
+        let token = verified.map_err(|error| ApiError::unauthenticated(error.to_string()))?;
+        return Ok(Caller::from_service_account(token));
     }
 
     let verify = |state: &Snapshot| tokens::caller(&parts.headers, state, now());

@@ -190,6 +190,20 @@ impl Roles {
         Ok(Self { bindings: bindings?, reload_error: None })
     }
 
+    /// Returns the roles with which `user` can read all that a binding can grant.
+    pub(crate) fn read_only(user: &str) -> Self {
+        let binding = Binding {
+            users: vec![user.to_owned()],
+            groups: Vec::new(),
+            meshes: None,
+            kinds: None,
+            tokens: false,
+            access: Access::Read,
+            capabilities: Capabilities::NONE,
+        };
+        Self { bindings: vec![binding], reload_error: None }
+    }
+
     pub(crate) fn allow(
         &self,
         user: &User<'_>,

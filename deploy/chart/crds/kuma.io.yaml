@@ -804,6 +804,7 @@ spec:
     singular: meshtrafficpermission
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -1004,6 +1005,7 @@ spec:
     singular: meshtimeout
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -1268,6 +1270,7 @@ spec:
     singular: meshhttproute
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -1669,6 +1672,7 @@ spec:
     singular: meshtcproute
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -1833,6 +1837,7 @@ spec:
     singular: meshretry
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -2129,6 +2134,7 @@ spec:
     singular: meshaccesslog
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -3036,6 +3042,7 @@ spec:
     singular: meshservice
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -3393,6 +3400,7 @@ spec:
     singular: meshcircuitbreaker
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -3872,6 +3880,7 @@ spec:
     singular: meshfaultinjection
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -4113,6 +4122,7 @@ spec:
     singular: meshhealthcheck
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -4358,6 +4368,7 @@ spec:
     singular: meshloadbalancingstrategy
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -4798,6 +4809,7 @@ spec:
     singular: meshmetric
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -5014,6 +5026,7 @@ spec:
     singular: meshpassthrough
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -5124,6 +5137,7 @@ spec:
     singular: meshproxypatch
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -5495,6 +5509,7 @@ spec:
     singular: meshratelimit
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -5795,6 +5810,7 @@ spec:
     singular: meshtls
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true
@@ -5956,6 +5972,7 @@ spec:
     singular: meshtrace
     categories:
     - kuma
+    - kuma-policies
   versions:
   - name: v1alpha1
     served: true

@@ -1,26 +1,68 @@
 {{- /*
 `higuma install control-plane` renders these templates without Helm, so they use only Go's built-in
-functions, toJson, list, fail and lookup, which finds nothing there. Nothing is random, and there are no hooks.
+functions, toJson, dict, join, list, mergeOverwrite, repeat, fail and lookup, which finds nothing there.
+Nothing is random, and there are no hooks.
 */ -}}
 
 {{- define "higuma.image" -}}
-{{ toJson (printf "%s:%s" .Values.image.repository (or .Values.image.tag .Chart.AppVersion)) }}
+{{- $image := printf "%s:%s" .Values.image.repository (or .Values.image.tag .Chart.AppVersion) }}
+{{- with .Values.image.digest }}
+{{- if or (ne (len .) 71) (ne (printf "%.7s" .) "sha256:") }}
+{{- fail "image.digest must be sha256: and 64 hexadecimal digits" }}
+{{- end }}
+{{- $image = printf "%s@%s" $image . }}
+{{- end }}
+{{- toJson $image }}
 {{- end -}}
 
-{{- /* The argument of the next three is the component's name. */ -}}
+{{- /* The argument is the component's name. */ -}}
 {{- define "higuma.selector" -}}
 app.kubernetes.io/name: higuma, app.kubernetes.io/component: {{ . }}
 {{- end -}}
 
-{{- define "higuma.spread" -}}
-[{maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway, labelSelector: {matchLabels: { {{- template "higuma.selector" . -}} }}}]
+{{- define "higuma.labels" -}}
+{{ toJson (mergeOverwrite (dict "app.kubernetes.io/name" "higuma") .Values.commonLabels) }}
 {{- end -}}
 
-{{- define "higuma.budget" -}}
-{maxUnavailable: 1, selector: {matchLabels: { {{- template "higuma.selector" . -}} }}}
+{{- /*
+The argument of the next three is a component: a dict of the chart's `root`, the component's `name` and `values`, and
+optionally the `labels` and `annotations` that its pods need.
+*/ -}}
+{{- define "higuma.budget" }}
+{{- if .values.podDisruptionBudget.enabled }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: higuma-{{ .name }}, namespace: {{ toJson .root.Release.Namespace }}, labels: {{ template "higuma.labels" .root }}}
+spec:
+  maxUnavailable: {{ toJson .values.podDisruptionBudget.maxUnavailable }}
+  selector: {matchLabels: { {{- template "higuma.selector" .name -}} }}
+{{- end }}
+{{- end -}}
+
+{{- define "higuma.podMetadata" -}}
+{{- $labels := dict "app.kubernetes.io/name" "higuma" "app.kubernetes.io/component" .name "kuma.io/sidecar-injection" "disabled" }}
+{{- $labels = mergeOverwrite $labels (or (index . "labels") (dict)) }}
+{{- $own := mergeOverwrite (dict) .root.Values.commonLabels .values.podLabels }}
+{{- range $name, $_ := $own }}
+{{- if index $labels $name }}
+{{- fail (printf "the chart sets the label %s: remove it from commonLabels and podLabels" $name) }}
+{{- end }}
+{{- end }}
+{{- $annotations := or (index . "annotations") (dict) }}
+{{- if and .root.Values.metrics.annotations (eq .name "control-plane" "ingress" "egress") }}
+{{- $annotations = mergeOverwrite $annotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" "5680") }}
+{{- end }}
+{{- toJson (dict "labels" (mergeOverwrite $own $labels) "annotations" (mergeOverwrite $annotations .values.podAnnotations)) }}
 {{- end -}}
 
 {{- define "higuma.pod" }}
+      {{- $shared := .root.Values.controlPlane }}
+      {{- $isDedicated := and .root.Values.podSecurity.enabled (not .root.Values.podSecurity.sharedNodes) }}
+      {{- $nodeSelector := or .values.nodeSelector $shared.nodeSelector }}
+      {{- if $isDedicated }}
+      {{- $nodeSelector = mergeOverwrite (dict) $nodeSelector (dict "higuma.io/dedicated" "true") }}
+      {{- end }}
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
@@ -29,28 +71,59 @@ app.kubernetes.io/name: higuma, app.kubernetes.io/component: {{ . }}
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
-      nodeSelector: {{ toJson .Values.controlPlane.nodeSelector }}
-      {{- if and .Values.podSecurity.enabled (not .Values.podSecurity.sharedNodes) }}
-      affinity:
-        nodeAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            nodeSelectorTerms: [{matchExpressions: [{key: higuma.io/dedicated, operator: In, values: ["true"]}]}]
+      imagePullSecrets: {{ toJson .root.Values.image.pullSecrets }}
+      nodeSelector: {{ toJson $nodeSelector }}
+      {{- with .values.affinity }}
+      affinity: {{ toJson . }}
+      {{- end }}
+      {{- $tolerations := or .values.tolerations $shared.tolerations }}
+      {{- if $isDedicated }}
       tolerations:
         - {key: higuma.io/dedicated, operator: Exists}
-        {{- range .Values.controlPlane.tolerations }}
+        {{- range $tolerations }}
         - {{ toJson . }}
         {{- end }}
       {{- else }}
-      tolerations: {{ toJson .Values.controlPlane.tolerations }}
+      tolerations: {{ toJson $tolerations }}
       {{- end }}
-      priorityClassName: {{ toJson .Values.controlPlane.priorityClassName }}
+      priorityClassName: {{ toJson (or .values.priorityClassName $shared.priorityClassName) }}
+      topologySpreadConstraints:
+        {{- $selector := dict "matchLabels" (dict "app.kubernetes.io/name" "higuma" "app.kubernetes.io/component" .name) }}
+        {{- $byNode := dict "maxSkew" 1 "topologyKey" "kubernetes.io/hostname" "whenUnsatisfiable" "ScheduleAnyway" }}
+        {{- range or .values.topologySpreadConstraints (list $byNode) }}
+        - {{ toJson (mergeOverwrite (dict) . (dict "labelSelector" (or (index . "labelSelector") $selector))) }}
+        {{- end }}
+{{- end -}}
+
+{{- /* A Service up to its ports. The argument is a dict of the chart's `root`, and the Service's `name`, `component` and `values`. */ -}}
+{{- define "higuma.service" }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .name }}
+  namespace: {{ toJson .root.Release.Namespace }}
+  labels: {{ toJson (mergeOverwrite (dict "app.kubernetes.io/name" "higuma") .root.Values.commonLabels .values.labels) }}
+  annotations: {{ toJson .values.annotations }}
+spec:
+  type: {{ .values.type }}
+  selector: { {{- template "higuma.selector" .component -}} }
+  {{- range $field := list "externalTrafficPolicy" "loadBalancerClass" "loadBalancerIP" "loadBalancerSourceRanges" }}
+  {{- with index $.values $field }}
+  {{ $field }}: {{ toJson . }}
+  {{- end }}
+  {{- end }}
+{{- end -}}
+
+{{- define "higuma.envVars" }}
+            {{- range $name, $value := . }}
+            - {name: {{ toJson $name }}, value: {{ toJson (print $value) }}}
+            {{- end }}
 {{- end -}}
 
 {{- define "higuma.container" }}
           image: {{ template "higuma.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [higuma]
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false

@@ -1,5 +1,6 @@
 {{- $cp := .Values.controlPlane }}
 {{- $namespace := toJson .Release.Namespace }}
+{{- $component := dict "root" . "name" "control-plane" "values" $cp "labels" (dict "higuma.io/proxy" "none") }}
 {{- $isGlobal := eq $cp.mode "global" }}
 {{- $isReplicated := or $isGlobal (eq (toJson $cp.replicas) "3") }}
 {{- if and $isGlobal (or $cp.kdsGlobalAddress .Values.ingress.enabled .Values.egress.enabled) }}
@@ -25,55 +26,42 @@
 ---
 apiVersion: v1
 kind: Secret
-metadata: {name: higuma-join, namespace: {{ $namespace }}}
+metadata: {name: higuma-join, namespace: {{ $namespace }}, labels: {{ template "higuma.labels" $ }}}
 stringData:
   ca.pem: {{ toJson $cp.tls.join.ca }}
   cert.pem: {{ toJson . }}
   key.pem: {{ toJson $cp.tls.join.key }}
 {{- end }}
----
-apiVersion: v1
-kind: Service
-metadata: {name: higuma-control-plane, namespace: {{ $namespace }}}
-spec:
-  selector: { {{- template "higuma.selector" "control-plane" -}} }
+{{- template "higuma.service" (dict "root" . "name" "higuma-control-plane" "component" "control-plane" "values" $cp.service) }}
   ports:
     - {name: https, port: 5682}
     - {{ if $isGlobal }}{name: kds, port: 5685}{{ else }}{name: proxies, port: 5678}{{ end }}
+    {{- if eq $cp.service.type "ClusterIP" }}
+    # For `kubectl port-forward`. The pods serve it only on loopback.
+    - {name: http, port: 5681}
+    {{- end }}
 ---
 # Members must find each other before they are ready.
 apiVersion: v1
 kind: Service
-metadata: {name: higuma-members, namespace: {{ $namespace }}}
+metadata: {name: higuma-members, namespace: {{ $namespace }}, labels: {{ template "higuma.labels" $ }}}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector: { {{- template "higuma.selector" "control-plane" -}} }
   ports: [{name: raft, port: 5684}, {name: metrics, port: 5680}]
 {{- if $isGlobal }}
----
-apiVersion: v1
-kind: Service
-metadata:
-  name: higuma-global-zone-sync
-  namespace: {{ $namespace }}
-  annotations: {{ toJson $cp.globalZoneSyncService.annotations }}
-spec:
-  type: {{ $cp.globalZoneSyncService.type }}
-  selector: { {{- template "higuma.selector" "control-plane" -}} }
-  ports: [{name: kds, port: 5685{{ with $cp.globalZoneSyncService.nodePort }}, nodePort: {{ toJson . }}{{ end }}}]
+{{- template "higuma.service" (dict "root" . "name" "higuma-global-zone-sync" "component" "control-plane" "values" $cp.globalZoneSyncService) }}
+  ports: [{name: kds, port: {{ toJson $cp.globalZoneSyncService.port }}, targetPort: 5685{{ with $cp.globalZoneSyncService.nodePort }}, nodePort: {{ toJson . }}{{ end }}}]
 {{- end }}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata: {name: higuma-control-plane, namespace: {{ $namespace }}}
-spec: {{ template "higuma.budget" "control-plane" }}
+{{- template "higuma.budget" $component }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: higuma-control-plane
   namespace: {{ $namespace }}
+  labels: {{ template "higuma.labels" $ }}
   annotations: {higuma.io/layout: {{ toJson $layout }}}
 spec:
   replicas: {{ if $isReplicated }}3{{ else }}1{{ end }}
@@ -90,14 +78,17 @@ spec:
         storageClassName: {{ toJson . }}
         {{- end }}
   template:
-    metadata:
-      labels: { {{- template "higuma.selector" "control-plane" -}}, kuma.io/sidecar-injection: disabled, higuma.io/proxy: none}
-      annotations: {{ toJson $cp.podAnnotations }}
+    metadata: {{ template "higuma.podMetadata" $component }}
     spec:
       serviceAccountName: higuma-control-plane
-      {{- template "higuma.pod" . }}
-      topologySpreadConstraints: {{ template "higuma.spread" "control-plane" }}
+      {{- template "higuma.pod" $component }}
+      {{- if $cp.maintenance }}
+      terminationGracePeriodSeconds: 1
+      {{- end }}
       volumes:
+        {{- range $cp.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
         - {name: tls, secret: {secretName: higuma-tls, defaultMode: 288}}
         {{- if $isGlobal }}
         - {name: ca, secret: {secretName: higuma-ca, defaultMode: 288}}
@@ -105,7 +96,14 @@ spec:
       containers:
         - name: control-plane
           {{- template "higuma.container" . }}
+          {{- if $cp.maintenance }}
+          command: [sleep, "2147483647"]
+          {{- else }}
+          command: [higuma]
           args: [{{ if $isGlobal }}global{{ else }}remote{{ end }}, run]
+          readinessProbe: {httpGet: {path: /ready, port: metrics}, periodSeconds: 1, timeoutSeconds: 3}
+          livenessProbe: {httpGet: {path: /healthy, port: metrics}, timeoutSeconds: 5, failureThreshold: 6}
+          {{- end }}
           resources: {{ toJson $cp.resources }}
           ports: [{name: metrics, containerPort: 5680}]
           volumeMounts:
@@ -114,8 +112,9 @@ spec:
             {{- if $isGlobal }}
             - {name: ca, mountPath: /etc/higuma/ca, readOnly: true}
             {{- end }}
-          readinessProbe: {httpGet: {path: /ready, port: metrics}, periodSeconds: 1, timeoutSeconds: 3}
-          livenessProbe: {httpGet: {path: /healthy, port: metrics}, timeoutSeconds: 5, failureThreshold: 6}
+            {{- range $cp.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
           env:
             {{- template "higuma.role" . }}
             - {name: HIGUMA_SKIP_MESH_CREATION, value: "{{ $cp.defaults.skipMeshCreation }}"}
@@ -136,6 +135,4 @@ spec:
             - name: HIGUMA_POD_INDEX
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
             {{- end }}
-            {{- range $name, $value := $cp.envVars }}
-            - {name: {{ toJson $name }}, value: {{ toJson (print $value) }}}
-            {{- end }}
+            {{- template "higuma.envVars" $cp.envVars }}

@@ -1,9 +1,10 @@
 {{- if .Values.egress.enabled }}
 {{- $namespace := toJson .Release.Namespace }}
+{{- $component := dict "root" . "name" "egress" "values" .Values.egress "labels" (dict "higuma.io/proxy" "egress") }}
 ---
 apiVersion: v1
 kind: ConfigMap
-metadata: {name: higuma-egress, namespace: {{ $namespace }}}
+metadata: {name: higuma-egress, namespace: {{ $namespace }}, labels: {{ template "higuma.labels" $ }}}
 data:
   egress.yaml: |
     type: ZoneEgress
@@ -12,29 +13,23 @@ data:
 ---
 apiVersion: v1
 kind: ServiceAccount
-metadata: {name: higuma-egress, namespace: {{ $namespace }}}
+metadata: {name: higuma-egress, namespace: {{ $namespace }}, labels: {{ template "higuma.labels" $ }}}
 automountServiceAccountToken: false
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata: {name: higuma-egress, namespace: {{ $namespace }}}
-spec: {{ template "higuma.budget" "egress" }}
+{{- template "higuma.budget" $component }}
 ---
 # Sidecars connect to the pods themselves, so there is no Service.
 apiVersion: apps/v1
 kind: Deployment
-metadata: {name: higuma-egress, namespace: {{ $namespace }}}
+metadata: {name: higuma-egress, namespace: {{ $namespace }}, labels: {{ template "higuma.labels" $ }}}
 spec:
   replicas: {{ toJson .Values.egress.replicas }}
   selector: {matchLabels: { {{- template "higuma.selector" "egress" -}} }}
   strategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}
   template:
-    metadata:
-      labels: { {{- template "higuma.selector" "egress" -}}, kuma.io/sidecar-injection: disabled, higuma.io/proxy: egress}
+    metadata: {{ template "higuma.podMetadata" $component }}
     spec:
       serviceAccountName: higuma-egress
-      {{- template "higuma.pod" . }}
-      topologySpreadConstraints: {{ template "higuma.spread" "egress" }}
+      {{- template "higuma.pod" $component }}
       # An upper bound. The pod ends after the drain.
       terminationGracePeriodSeconds: 3660
       volumes:
@@ -48,8 +43,12 @@ spec:
       containers:
         - name: egress
           {{- template "higuma.container" . }}
+          command: [higuma]
           args: [egress, run]
           resources: {{ toJson .Values.egress.resources }}
+          {{- if or .Values.metrics.annotations .Values.metrics.podMonitor.enabled }}
+          ports: [{name: metrics, containerPort: 5680}]
+          {{- end }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
             - {name: identity, mountPath: /run/higuma, readOnly: true}
@@ -67,4 +66,8 @@ spec:
             - {name: HIGUMA_ZONE_TOKEN_FILE, value: /run/higuma/token}
             - {name: HIGUMA_STATE_DIR, value: /tmp/state}
             - {name: HIGUMA_DRAIN_TIME, value: "{{ toJson .Values.egress.drainSeconds }}s"}
+            {{- if or .Values.metrics.annotations .Values.metrics.podMonitor.enabled }}
+            - {name: HIGUMA_DIAGNOSTICS, value: "0.0.0.0:5680"}
+            {{- end }}
+            {{- template "higuma.envVars" .Values.egress.envVars }}
 {{- end }}

@@ -1,11 +1,19 @@
 {{- if .Values.ingress.enabled }}
 {{- $ingress := .Values.ingress }}
 {{- $namespace := toJson .Release.Namespace }}
+{{- $annotations := dict "kubectl.kubernetes.io/default-container" "ingress" }}
+{{- with $ingress.publicAddress }}
+{{- $annotations = mergeOverwrite $annotations (dict "kuma.io/ingress-public-address" .) }}
+{{- end }}
+{{- with $ingress.publicPort }}
+{{- $annotations = mergeOverwrite $annotations (dict "kuma.io/ingress-public-port" (toJson .)) }}
+{{- end }}
+{{- $component := dict "root" . "name" "ingress" "values" $ingress "labels" (dict "higuma.io/proxy" "ingress") "annotations" $annotations }}
 ---
 # The zone derives the rest from the pod and its Service.
 apiVersion: v1
 kind: ConfigMap
-metadata: {name: higuma-ingress, namespace: {{ $namespace }}}
+metadata: {name: higuma-ingress, namespace: {{ $namespace }}, labels: {{ template "higuma.labels" $ }}}
 data:
   ingress.yaml: |
     type: ZoneIngress
@@ -14,47 +22,24 @@ data:
 ---
 apiVersion: v1
 kind: ServiceAccount
-metadata: {name: higuma-ingress, namespace: {{ $namespace }}}
+metadata: {name: higuma-ingress, namespace: {{ $namespace }}, labels: {{ template "higuma.labels" $ }}}
 automountServiceAccountToken: false
----
-apiVersion: v1
-kind: Service
-metadata:
-  name: higuma-ingress
-  namespace: {{ $namespace }}
-  annotations: {{ toJson $ingress.service.annotations }}
-spec:
-  type: {{ $ingress.service.type }}
-  selector: { {{- template "higuma.selector" "ingress" -}} }
-  ports: [{name: mesh, port: 10001{{ with $ingress.service.nodePort }}, nodePort: {{ toJson . }}{{ end }}}]
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata: {name: higuma-ingress, namespace: {{ $namespace }}}
-spec: {{ template "higuma.budget" "ingress" }}
+{{- template "higuma.service" (dict "root" . "name" "higuma-ingress" "component" "ingress" "values" $ingress.service) }}
+  ports: [{name: mesh, port: {{ toJson $ingress.service.port }}, targetPort: 10001{{ with $ingress.service.nodePort }}, nodePort: {{ toJson . }}{{ end }}}]
+{{- template "higuma.budget" $component }}
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata: {name: higuma-ingress, namespace: {{ $namespace }}}
+metadata: {name: higuma-ingress, namespace: {{ $namespace }}, labels: {{ template "higuma.labels" $ }}}
 spec:
   replicas: {{ toJson $ingress.replicas }}
   selector: {matchLabels: { {{- template "higuma.selector" "ingress" -}} }}
   strategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}
   template:
-    metadata:
-      labels: { {{- template "higuma.selector" "ingress" -}}, kuma.io/sidecar-injection: disabled, higuma.io/proxy: ingress}
-      annotations:
-        kubectl.kubernetes.io/default-container: ingress
-        {{- with $ingress.publicAddress }}
-        kuma.io/ingress-public-address: {{ toJson . }}
-        {{- end }}
-        {{- with $ingress.publicPort }}
-        kuma.io/ingress-public-port: "{{ toJson . }}"
-        {{- end }}
+    metadata: {{ template "higuma.podMetadata" $component }}
     spec:
       serviceAccountName: higuma-ingress
-      {{- template "higuma.pod" . }}
-      topologySpreadConstraints: {{ template "higuma.spread" "ingress" }}
+      {{- template "higuma.pod" $component }}
       # An upper bound. The pod ends after the drain.
       terminationGracePeriodSeconds: 3660
       volumes:
@@ -68,8 +53,12 @@ spec:
       containers:
         - name: ingress
           {{- template "higuma.container" . }}
+          command: [higuma]
           args: [ingress, run]
           resources: {{ toJson $ingress.resources }}
+          {{- if or .Values.metrics.annotations .Values.metrics.podMonitor.enabled }}
+          ports: [{name: metrics, containerPort: 5680}]
+          {{- end }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
             - {name: identity, mountPath: /run/higuma, readOnly: true}
@@ -87,4 +76,8 @@ spec:
             - {name: HIGUMA_ZONE_TOKEN_FILE, value: /run/higuma/token}
             - {name: HIGUMA_STATE_DIR, value: /tmp/state}
             - {name: HIGUMA_DRAIN_TIME, value: 1s}
+            {{- if or .Values.metrics.annotations .Values.metrics.podMonitor.enabled }}
+            - {name: HIGUMA_DIAGNOSTICS, value: "0.0.0.0:5680"}
+            {{- end }}
+            {{- template "higuma.envVars" $ingress.envVars }}
 {{- end }}

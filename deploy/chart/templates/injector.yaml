@@ -1,35 +1,31 @@
 {{- $namespace := toJson .Release.Namespace }}
+{{- $component := dict "root" . "name" "injector" "values" .Values.injector }}
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: higuma-injector, namespace: {{ $namespace }}}
+metadata: {name: higuma-injector, namespace: {{ $namespace }}, labels: {{ template "higuma.labels" $ }}}
 spec:
   selector: { {{- template "higuma.selector" "injector" -}} }
   ports: [{name: https, port: 443, targetPort: 5443}]
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata: {name: higuma-injector, namespace: {{ $namespace }}}
-spec: {{ template "higuma.budget" "injector" }}
+{{- template "higuma.budget" $component }}
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata: {name: higuma-injector, namespace: {{ $namespace }}}
+metadata: {name: higuma-injector, namespace: {{ $namespace }}, labels: {{ template "higuma.labels" $ }}}
 spec:
   replicas: {{ toJson .Values.injector.replicas }}
   selector: {matchLabels: { {{- template "higuma.selector" "injector" -}} }}
   strategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}
   template:
-    metadata:
-      labels: { {{- template "higuma.selector" "injector" -}}, kuma.io/sidecar-injection: disabled}
+    metadata: {{ template "higuma.podMetadata" $component }}
     spec:
       serviceAccountName: higuma-injector
-      {{- template "higuma.pod" . }}
-      topologySpreadConstraints: {{ template "higuma.spread" "injector" }}
+      {{- template "higuma.pod" $component }}
       volumes: [{name: tmp, emptyDir: {medium: Memory}}]
       containers:
         - name: injector
           {{- template "higuma.container" . }}
+          command: [higuma]
           args: [injector, run]
           resources: {{ toJson .Values.injector.resources }}
           volumeMounts: [{name: tmp, mountPath: /tmp}]
@@ -45,10 +41,15 @@ spec:
             - {name: HIGUMA_IMAGE, value: {{ template "higuma.image" . }}}
             - {name: HIGUMA_IMAGE_PULL_POLICY, value: {{ .Values.image.pullPolicy }}}
             - {name: HIGUMA_RESOURCES, value: {{ toJson (toJson .Values.sidecar.resources) }}}
+            - {name: HIGUMA_QUOTA_LIMITS, value: {{ toJson (toJson .Values.sidecar.quotaLimits) }}}
+            {{- if and .Values.metrics.annotations .Values.metrics.sidecars }}
+            - {name: HIGUMA_SCRAPE_ANNOTATIONS, value: "true"}
+            {{- end }}
             - {name: HIGUMA_TOKEN_SECONDS, value: "{{ toJson .Values.sidecar.tokenExpirationSeconds }}"}
             {{- if .Values.sidecar.closeDeniedConnections }}
             - {name: HIGUMA_CLOSE_DENIED_CONNECTIONS, value: "true"}
             {{- end }}
+            {{- template "higuma.envVars" .Values.injector.envVars }}
 {{- define "higuma.webhook" }}
     admissionReviewVersions: [v1]
     sideEffects: None
@@ -58,7 +59,7 @@ spec:
 # The injector adds its CA to each webhook.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingWebhookConfiguration
-metadata: {name: higuma-{{ .Release.Namespace }}}
+metadata: {name: higuma-{{ .Release.Namespace }}, labels: {{ template "higuma.labels" $ }}}
 webhooks:
   - name: resources.higuma.io
     {{- template "higuma.webhook" }}
@@ -107,6 +108,16 @@ webhooks:
         expression: >-
           (has(object.spec.jobTemplate) ? object.spec.jobTemplate.spec : object.spec)
           .template.?metadata.?annotations.orValue({}).exists(name, name.contains("kuma.io/"))
+  # Prevents a mistake. If the label changes anyway, the zone evicts the pod's proxy.
+  - name: pod-mesh.higuma.io
+    {{- template "higuma.webhook" }}
+    failurePolicy: Ignore
+    clientConfig: {service: {name: higuma-injector, namespace: {{ $namespace }}, path: /pod-mesh}}
+    rules: [{apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [UPDATE]}]
+    objectSelector: {matchLabels: {higuma.io/proxy: sidecar}}
+    matchConditions:
+      - name: changes-mesh
+        expression: object.metadata.?labels[?"kuma.io/mesh"].orValue("") != oldObject.metadata.?labels[?"kuma.io/mesh"].orValue("")
   # Rejects every request that matches.
   - name: allowed-services.higuma.io
     {{- template "higuma.webhook" }}
@@ -127,7 +138,7 @@ webhooks:
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
-metadata: {name: higuma-{{ .Release.Namespace }}}
+metadata: {name: higuma-{{ .Release.Namespace }}, labels: {{ template "higuma.labels" $ }}}
 webhooks:
   - name: labels.higuma.io
     {{- template "higuma.webhook" }}

@@ -5,7 +5,7 @@
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
-metadata: {name: {{ $clusterWide }}-control-plane}
+metadata: {name: {{ $clusterWide }}-control-plane, labels: {{ template "higuma.labels" $ }}}
 rules:
   - {apiGroups: [kuma.io], resources: ["*"], verbs: [get, list, watch]}
   - {apiGroups: [kuma.io], resources: ["*/status"], verbs: [patch]}
@@ -22,7 +22,7 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {name: higuma-control-plane, namespace: {{ $namespace }}}
+metadata: {name: higuma-control-plane, namespace: {{ $namespace }}, labels: {{ template "higuma.labels" $ }}}
 rules:
   {{- if $ownsMeshes }}
   - {apiGroups: [""], resources: [secrets], verbs: [list, watch]}
@@ -38,9 +38,12 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
-metadata: {name: {{ $clusterWide }}-injector}
+metadata: {name: {{ $clusterWide }}-injector, labels: {{ template "higuma.labels" $ }}}
 rules:
   - {apiGroups: [""], resources: [namespaces], verbs: [get]}
+  {{- if not $isGlobal }}
+  - {apiGroups: [""], resources: [resourcequotas, limitranges], verbs: [list]}
+  {{- end }}
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingwebhookconfigurations, mutatingwebhookconfigurations]
     resourceNames: [{{ $clusterWide }}]
@@ -48,7 +51,7 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {name: higuma-injector, namespace: {{ $namespace }}}
+metadata: {name: higuma-injector, namespace: {{ $namespace }}, labels: {{ template "higuma.labels" $ }}}
 rules:
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
   - {apiGroups: [""], resources: [secrets], resourceNames: [higuma-ca, higuma-tls], verbs: [get, update]}
@@ -62,17 +65,17 @@ rules:
 ---
 apiVersion: v1
 kind: ServiceAccount
-metadata: {name: higuma-{{ $name }}, namespace: {{ $namespace }}}
+metadata: {name: higuma-{{ $name }}, namespace: {{ $namespace }}, labels: {{ template "higuma.labels" $ }}}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
-metadata: {name: {{ $clusterWide }}-{{ $name }}}
+metadata: {name: {{ $clusterWide }}-{{ $name }}, labels: {{ template "higuma.labels" $ }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $clusterWide }}-{{ $name }}}
 subjects: [{kind: ServiceAccount, name: higuma-{{ $name }}, namespace: {{ $namespace }}}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {name: higuma-{{ $name }}, namespace: {{ $namespace }}}
+metadata: {name: higuma-{{ $name }}, namespace: {{ $namespace }}, labels: {{ template "higuma.labels" $ }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: higuma-{{ $name }}}
 subjects: [{kind: ServiceAccount, name: higuma-{{ $name }}, namespace: {{ $namespace }}}]
 {{- end }}
@@ -80,14 +83,14 @@ subjects: [{kind: ServiceAccount, name: higuma-{{ $name }}, namespace: {{ $names
 # Any pod can fill the API server's priority level for service accounts, with requests that it never finishes.
 apiVersion: flowcontrol.apiserver.k8s.io/v1
 kind: PriorityLevelConfiguration
-metadata: {name: {{ $clusterWide }}}
+metadata: {name: {{ $clusterWide }}, labels: {{ template "higuma.labels" $ }}}
 spec:
   type: Limited
   limited: {nominalConcurrencyShares: 20, lendablePercent: 0, limitResponse: {type: Queue, queuing: {queues: 16, handSize: 4, queueLengthLimit: 100}}}
 ---
 apiVersion: flowcontrol.apiserver.k8s.io/v1
 kind: FlowSchema
-metadata: {name: {{ $clusterWide }}}
+metadata: {name: {{ $clusterWide }}, labels: {{ template "higuma.labels" $ }}}
 spec:
   priorityLevelConfiguration: {name: {{ $clusterWide }}}
   matchingPrecedence: 1000

@@ -1,7 +1,7 @@
 //! Backups: node-independent state files from which a new cluster can be created.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -107,6 +107,21 @@ impl Backup {
         let io = |source| BackupError::Io { path: path.to_owned(), source };
         let bytes = higuma_files::read(path, MAX_SNAPSHOT_BYTES).map_err(io)?;
         Self::decode(bytes.into(), path, keys)
+    }
+
+    /// Like [`read`](Self::read), from a stream. `name` identifies it in errors.
+    ///
+    /// # Errors
+    /// Fails if the stream is unreadable, or is not a complete backup.
+    pub fn from_reader(
+        reader: impl io::Read,
+        name: &Path,
+        keys: &SecretsKeys,
+    ) -> Result<Self, BackupError> {
+        let mut bytes = Vec::new();
+        let read = reader.take(MAX_SNAPSHOT_BYTES).read_to_end(&mut bytes);
+        read.map_err(|source| BackupError::Io { path: name.to_owned(), source })?;
+        Self::decode(bytes.into(), name, keys)
     }
 
     fn decode(bytes: Bytes, path: &Path, keys: &SecretsKeys) -> Result<Self, BackupError> {

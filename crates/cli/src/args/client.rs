@@ -14,7 +14,8 @@ use crate::output::Format;
 pub(crate) struct Connection {
     /// Control plane addresses, tried in order
     ///
-    /// Each address is host:port or https://host:port. [env: HIGUMA_SERVER] [default:
+    /// Each address is host:port or https://host:port. To use your kubeconfig instead, specify
+    /// kubernetes://NAMESPACE or kubernetes://NAMESPACE/CONTEXT. [env: HIGUMA_SERVER] [default:
     /// 127.0.0.1:5681]
     #[arg(long, value_name = "ADDR,ADDR", value_delimiter = ',')]
     pub(crate) server: Vec<String>,
@@ -54,7 +55,7 @@ pub(crate) struct Connection {
 Examples:
   sudo higuma gui            # on a control plane's host
   higuma gui --context prod  # with the context's token
-  kubectl -n kuma-system exec higuma-control-plane-0 -- higuma gui")]
+  higuma gui --server kubernetes://kuma-system")]
 pub(crate) struct GuiArgs {
     /// Print the link instead of opening a browser
     ///

@@ -17,7 +17,7 @@ Examples:
   higuma backup - | age -r age1… > higuma.backup.age
   higuma backup survivor.backup --stale --server 10.0.0.3   # works without a quorum
 
-A backup contains the state of the global control plane at one version: all resources, CAs and
+A backup contains the state of the control plane at one version: all resources, CAs and
 other secrets, and the state that zones need to resume syncing. It excludes the change history.
 Secrets stay encrypted with the keys in --secrets-key-file, which are not part of the backup.
 If the nodes have no key, secrets are written in plaintext. The file has mode 0600.
@@ -46,6 +46,7 @@ Examples:
   higuma restore higuma.backup --verify
   higuma restore higuma.backup --data-dir /var/lib/higuma \\
     --members 1=10.0.0.1:5684,2=10.0.0.2:5684,3=10.0.0.3:5684
+  higuma restore zone.backup --data-dir /var/lib/higuma   # a standalone zone with one replica
 
 Creates a cluster with a new cluster ID from the backup. Run this command on the host of the
 node with the lowest ID while that node is stopped, with the same --members as `global run`.
@@ -58,11 +59,11 @@ If the secrets are encrypted, pass --secrets-key-file to this command and to the
 Zones that are not ahead of the backup resume syncing automatically. A zone that is ahead is
 fenced and keeps its state until you run `higuma zone adopt`.")]
 pub(crate) struct RestoreArgs {
-    /// Backup file written by `higuma backup`
-    #[arg(value_name = "FILE")]
+    /// Backup file written by `higuma backup`, or - for standard input
+    #[arg(value_name = "FILE|-")]
     pub(crate) file: PathBuf,
     /// Only verify the backup and print a summary
-    #[arg(long, conflicts_with_all = ["data_dir", "node_id", "members"])]
+    #[arg(long, conflicts_with_all = ["data_dir", "node_id"])]
     pub(crate) verify: bool,
     /// Data directory of the first node (empty or nonexistent)
     #[arg(long, visible_alias = "data", value_name = "DIR", required_unless_present = "verify")]
@@ -73,12 +74,9 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "N")]
     pub(crate) node_id: Option<u64>,
     /// IDs and Raft addresses of the new cluster's nodes
-    #[arg(
-        long,
-        value_name = "ID=HOST:PORT,…",
-        value_delimiter = ',',
-        required_unless_present = "verify"
-    )]
+    ///
+    /// Required, except for a standalone zone with one replica.
+    #[arg(long, env = "HIGUMA_MEMBERS", value_name = "ID=HOST:PORT,…", value_delimiter = ',')]
     pub(crate) members: Vec<MemberFlag>,
     #[command(flatten)]
     pub(crate) secrets: SecretsFlags,

@@ -2,13 +2,15 @@
 
 use reqwest::Url;
 
+use super::kubernetes;
+
 /// Maximum number of servers. A cluster has three or five nodes, so a longer list is a mistake.
 pub(crate) const MAX_SERVERS: usize = 16;
 /// Default REST ports of a control plane.
 const REST_PORT: u16 = 5681;
 const HTTPS_PORT: u16 = 5682;
 
-/// Parses `host`, `host:port`, `http://host:port` or `https://host:port`.
+/// Parses `host`, `host:port`, `http://host:port`, `https://host:port` or `kubernetes://namespace`.
 pub(crate) fn parse(input: &str) -> Result<Url, String> {
     let input = input.trim();
     let text = if input.contains("://") { input.to_owned() } else { format!("http://{input}") };
@@ -19,6 +21,7 @@ pub(crate) fn parse(input: &str) -> Result<Url, String> {
     let default_port = match url.scheme() {
         "http" => REST_PORT,
         "https" => HTTPS_PORT,
+        kubernetes::SCHEME => return kubernetes::check_address(url),
         _ => return Err(invalid("not an HTTP address")),
     };
     if url.host_str().is_none_or(str::is_empty) {
@@ -50,6 +53,12 @@ pub(crate) fn parse_all<S: AsRef<str>>(input: &[S]) -> Result<Vec<Url>, String> 
             servers.push(server);
         }
     }
+    if servers.len() > 1 && servers.iter().any(|server| server.scheme() == kubernetes::SCHEME) {
+        return Err(
+            "a kubernetes:// address covers all replicas, so it must be the only one".to_owned()
+        );
+    }
+
     match servers.len() {
         0 => Err("no server specified (example: 127.0.0.1:5681,127.0.0.2:5681)".to_owned()),
         1..=MAX_SERVERS => Ok(servers),
@@ -59,6 +68,10 @@ pub(crate) fn parse_all<S: AsRef<str>>(input: &[S]) -> Result<Vec<Url>, String> 
 
 /// Formats a server as `host:port` or `https://host:port`, which parses back to the same URL.
 pub(crate) fn display(url: &Url) -> String {
+    if url.scheme() == kubernetes::SCHEME {
+        return url.to_string();
+    }
+
     let host = url.host_str().unwrap_or_default();
     let scheme = if url.scheme() == "https" { "https://" } else { "" };
     format!("{scheme}{host}:{}", url.port_or_known_default().unwrap_or(REST_PORT))
@@ -87,6 +100,11 @@ mod tests {
             Case { input: "https://g/meshes", expected: Err("expected only a host and port") },
             Case { input: "http://g/meshes", expected: Err("expected only a host and port") },
             Case { input: "http://me@g", expected: Err("user names are not supported") },
+            Case { input: "kubernetes://mesh", expected: Ok("kubernetes://mesh") },
+            Case { input: "kubernetes://mesh/a@b:c/d", expected: Ok("kubernetes://mesh/a@b:c/d") },
+            Case { input: "kubernetes://", expected: Err("NAMESPACE") },
+            Case { input: "kubernetes://mesh:5681", expected: Err("NAMESPACE") },
+            Case { input: "kubernetes://mesh?context=a", expected: Err("NAMESPACE") },
             Case { input: "ftp://g", expected: Err("not an HTTP address") },
             Case { input: "a b", expected: Err("malformed URL") },
             Case { input: "g:99999", expected: Err("malformed URL") },

@@ -12,12 +12,14 @@
 pub(crate) mod address;
 pub(crate) mod call;
 pub(crate) mod context;
+pub(crate) mod kubernetes;
 mod local_admin;
 pub(crate) mod trust;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use higuma_kubernetes::tunnel::Tunnel;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, ETAG, RETRY_AFTER};
 use reqwest::{Response, StatusCode, Url};
 use serde::de::DeserializeOwned;
@@ -55,6 +57,8 @@ pub(crate) struct Client {
     has_connected: AtomicBool,
     /// `None` unless the client may authenticate as the local administrator.
     local_admin: Option<LocalAdmin>,
+    /// The forwarded ports that `servers` refer to, for a control plane on Kubernetes.
+    pub(crate) tunnel: Option<Tunnel>,
     /// Whether to print each request.
     pub(crate) is_verbose: bool,
 }
@@ -145,6 +149,7 @@ impl Client {
             preferred: AtomicUsize::new(0),
             has_connected: AtomicBool::new(false),
             local_admin: None,
+            tunnel: None,
             is_verbose: false,
         })
     }

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::output::{self, Format, confirm, print, table};
 
 pub(crate) async fn adopt(args: &AdoptArgs) -> Result<(), Failure> {
-    let client = Session::open(&args.connection)?.client;
+    let client = Session::open(&args.connection).await?.client;
     check_zone(&client, &args.name).await?;
 
     let prune = args.prune.to_string();

@@ -32,7 +32,7 @@ pub(crate) async fn backup(args: &BackupArgs) -> Result<(), Failure> {
     if !to_stdout {
         check_destination(args)?;
     }
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let mut request = Request::get(&["_backup"]);
     if args.stale {
         request = request.query("consistency", "stale");

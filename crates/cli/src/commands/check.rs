@@ -10,7 +10,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::report;
 
 pub(crate) async fn check(args: &CheckArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let checks: Checks = session.client.fetch(&Request::get(&["_check"]).inspection()).await?;
     report(&checks, args.output, render)?;
     let named = |status| {

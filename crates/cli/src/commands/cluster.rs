@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) async fn cluster(command: &ClusterCommand) -> Result<(), Failure> {
     match command {
         ClusterCommand::Status(StatusArgs { wait, output, connection }) => {
-            let client = Session::open(connection)?.client;
+            let client = Session::open(connection).await?.client;
             match wait {
                 Some(timeout) => {
                     print_status(&wait_until_healthy(&client, *timeout).await?, *output)
@@ -125,7 +125,7 @@ fn common_cluster_version(cluster: &Value) -> Option<u64> {
 }
 
 async fn transfer_leader(args: &TransferArgs) -> Result<(), Failure> {
-    let client = Session::open(&args.connection)?.client;
+    let client = Session::open(&args.connection).await?.client;
     let Transfer { from, to } = request_transfer(&client, args.to).await?;
     if from == args.to && from.is_some() {
         // The server's view may have been stale, so leadership may have moved.

@@ -19,7 +19,7 @@ use crate::output::{confirm, note, print};
 const MAX_LISTED: usize = 20;
 
 pub(crate) async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let Some(selection) = &args.selection else { return delete_manifests(&session, args).await };
     let key = selection.key(args.name.as_ref(), session.mesh(args.mesh.as_ref()))?;
     // Deleting an offline zone also deletes the resources it owns, after a preview.

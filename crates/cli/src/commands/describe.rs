@@ -14,7 +14,7 @@ use crate::output::{self, Format, indent, print};
 const MAX_ROWS: usize = 10;
 
 pub(crate) async fn describe(args: &DescribeArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let (client, resource) = (&session.client, &args.resource);
     let key =
         resource.selection.key(resource.name.as_ref(), session.mesh(resource.mesh.as_ref()))?;

@@ -12,7 +12,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::{flow, report};
 
 pub(crate) async fn diagnose(args: &DiagnoseArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let mut request = Request::get(&["meshes", session.mesh(args.mesh.as_ref()), "_diagnose"])
         .query("source", &args.from)
         .query("destination", &args.to);

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output::{note, print};
 
 pub(crate) async fn drain(args: &DrainArgs) -> Result<(), Failure> {
-    let (client, zone) = (Session::open(&args.connection)?.client, &args.name);
+    let (client, zone) = (Session::open(&args.connection).await?.client, &args.name);
     let started = Instant::now();
     let request = Request::post(&["zones", zone, "_drain"], json!({})).idempotent()?;
     let response = require_global(client.send(&request).await)?.body;
@@ -36,7 +36,7 @@ pub(crate) async fn drain(args: &DrainArgs) -> Result<(), Failure> {
 }
 
 pub(crate) async fn undrain(args: &UndrainArgs) -> Result<(), Failure> {
-    let (client, zone) = (Session::open(&args.connection)?.client, &args.name);
+    let (client, zone) = (Session::open(&args.connection).await?.client, &args.name);
     let request = Request::post(&["zones", zone, "_undrain"], json!({})).idempotent()?;
     let changed = require_global(client.send(&request).await)?.body["changed"] == true;
     let status = if changed { "no longer draining" } else { "was not draining" };

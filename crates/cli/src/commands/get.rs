@@ -17,7 +17,7 @@ const PAGE_SIZE: usize = 1_000;
 const MAX_PAGES: usize = 1_000;
 
 pub(crate) async fn get(args: &GetArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let mesh = session.mesh(args.scope.mesh.as_ref());
     if args.name.is_some() || args.selection.name.is_some() || args.at.is_some() {
         if args.scope.all_meshes || !args.selector.is_empty() {

@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use higuma_kubernetes::AccountToken;
 use reqwest::Url;
 
 use super::Session;
@@ -16,7 +17,7 @@ use crate::output::{note, print};
 
 /// Opens the GUI with the credential that other commands use.
 pub(crate) async fn gui(args: &GuiArgs) -> Result<(), Failure> {
-    let Session { client, mut token, .. } = Session::open(&args.connection)?;
+    let Session { client, mut token, .. } = Session::open(&args.connection).await?;
 
     // Finds a server that responds, and fails unless the user may read something.
     client.send(&Request::get(&["_resources"])).await?;
@@ -37,10 +38,21 @@ pub(crate) async fn gui(args: &GuiArgs) -> Result<(), Failure> {
         link.set_fragment(Some(&format!("token={}", token.into_string())));
     }
 
+    show(&link, &page, args)?;
+
+    if client.tunnel.is_some() {
+        note("Forwarding for up to an hour. Close the page before you press Ctrl-C.");
+        tokio::time::sleep(AccountToken::MAX_LIFETIME).await;
+    }
+    Ok(())
+}
+
+/// Opens or prints `link`, which is `page` with the user's token.
+fn show(link: &Url, page: &Url, args: &GuiArgs) -> Result<(), Failure> {
     if !args.print
         && let Some(runtime_dir) = desktop_runtime_dir()
     {
-        match open_browser(&link, &runtime_dir) {
+        match open_browser(link, &runtime_dir) {
             Ok(()) => {
                 note(format!("Opening {page} in your browser. If it does not open, use --print."));
                 return Ok(());

@@ -13,7 +13,7 @@ use crate::output::{self, Format, note, print};
 const PAGE_SIZE: u32 = 500;
 
 pub(crate) async fn history(args: &HistoryArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let mesh = args.mesh.as_deref().unwrap_or(&session.mesh);
     let request = match (args.kind, &args.name) {
         (Some(kind), Some(name)) => {
@@ -90,7 +90,7 @@ async fn fetch_recent(
 }
 
 pub(crate) async fn diff(args: &DiffArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let Some((from, to)) = args.from.as_ref().zip(args.to.as_ref()) else {
         return super::apply::diff_manifests(&session, args).await;
     };

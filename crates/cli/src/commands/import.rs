@@ -33,7 +33,7 @@ pub(super) use prune::is_imported;
 pub(super) use source::Source;
 
 pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let mut plan = read(args).await?;
     prune::find_stale(&session, &mut plan, args.prune).await?;
     let keys = tokens::prepare(&session, &mut plan, args.keep_tokens).await?;

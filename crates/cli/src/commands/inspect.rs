@@ -23,7 +23,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, print};
 
 pub(crate) async fn inspect(args: &InspectArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let is_in_mesh = match args.target {
         InspectTarget::Resources(kind) => kind.scope() == Scope::Mesh,
         target => target == InspectTarget::Services,

@@ -36,7 +36,7 @@ pub(super) async fn send_change(
 }
 
 pub(super) async fn add(args: &AddArgs) -> Result<(), Failure> {
-    let client = Session::open(&args.connection)?.client;
+    let client = Session::open(&args.connection).await?.client;
     let before = voters(&fetch_status(&client).await?);
     let node = NewNode { id: args.id, address: &args.address, replaces: None };
     let change = node.join(&client, args.timeout).await?;
@@ -53,7 +53,7 @@ pub(super) async fn add(args: &AddArgs) -> Result<(), Failure> {
 }
 
 pub(super) async fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
-    let client = Session::open(&args.connection)?.client;
+    let client = Session::open(&args.connection).await?.client;
     let ReplaceArgs { old, with, .. } = *args;
     let before = fetch_status(&client).await?;
     if member(&before, old).is_none() && member(&before, with).is_none() {
@@ -74,7 +74,7 @@ pub(super) async fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
 }
 
 pub(super) async fn remove(args: &RemoveArgs) -> Result<(), Failure> {
-    let client = Session::open(&args.connection)?.client;
+    let client = Session::open(&args.connection).await?.client;
     let change = remove_member(&client, args.id).await?;
     print(with_quorum(&format!("node {} removed", args.id), &change))?;
     print_removal_hint(args.id);

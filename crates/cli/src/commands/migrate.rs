@@ -45,7 +45,7 @@ pub(crate) async fn migrate(command: &MigrateCommand) -> Result<(), Failure> {
 
 /// Returns a client for a zone control plane, and the zone's name.
 async fn connect(flags: &ZoneFlags) -> Result<(Client, String), Failure> {
-    let client = Session::open(&flags.connection)?.client;
+    let client = Session::open(&flags.connection).await?.client;
     // Unlike `/`, this rejects a missing token instead of hiding the zone.
     client.send(&Request::get(&["_resources"])).await?;
     let zone = client.send(&Request::get(&[])).await?.body["zone"].as_str().map(str::to_owned);

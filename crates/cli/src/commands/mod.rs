@@ -37,9 +37,9 @@ mod zone;
 use higuma_model::Kind;
 
 use crate::args::Connection;
-use crate::client::Client;
 use crate::client::context::{Config, Overrides, config_path};
 use crate::client::trust::{Token, Trust};
+use crate::client::{Client, kubernetes};
 use crate::failure::Failure;
 use crate::manifest::{self, LoadOptions, Manifest, Manifests};
 use crate::output::note;
@@ -86,7 +86,7 @@ struct Session {
 }
 
 impl Session {
-    fn open(connection: &Connection) -> Result<Self, Failure> {
+    async fn open(connection: &Connection) -> Result<Self, Failure> {
         let env = |name: &str| std::env::var(name).ok();
         let overrides = Overrides {
             server_flag: connection.server.clone(),
@@ -104,9 +104,13 @@ impl Session {
         } else {
             Config::default()
         };
-        let target = config.target(&overrides).map_err(Failure::usage)?;
+        let mut target = config.target(&overrides).map_err(Failure::usage)?;
+        // Boxed, because it would enlarge the future of every command.
+        let tunnel = Box::pin(kubernetes::connect(&mut target, connection.api_timeout)).await?;
+
         let client = Client::new(target.servers, connection.api_timeout, &target.trust);
         let mut client = client.map_err(Failure::usage)?;
+        client.tunnel = tunnel;
         client.is_verbose = connection.verbose;
         if target.trust.token.is_none() {
             client.use_local_admin();

@@ -17,7 +17,7 @@ const MAX_PROXIES: usize = 20;
 const MAX_ROWS: usize = 50;
 
 pub(crate) async fn plan(args: &PlanArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let load = async |files: &[String], strict| match files {
         [] => Ok(Vec::new()),
         _ => session.load(files, args.mesh.as_deref(), strict).await,

@@ -1,6 +1,7 @@
 //! `higuma restore`: verifies a backup or creates a new cluster from it. Runs offline.
 
 use std::fmt::Write as _;
+use std::path::Path;
 
 use higuma_global::member_list;
 use higuma_global::offline::{self, Backup, SecretsKeys};
@@ -11,10 +12,18 @@ use crate::args::RestoreArgs;
 use crate::failure::Failure;
 use crate::output::{self, Format, print};
 
+/// The member of a zone with one replica. No peer ever connects to its address.
+const SINGLE_REPLICA_ID: u64 = 1;
+const SINGLE_REPLICA_ADDRESS: &str = "127.0.0.1:5678";
+
 pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let keys = args.secrets.read(SecretsKeys::parse);
     let keys = keys.map_err(|error| Failure::error(error.to_string()))?;
-    let backup = Backup::read(&args.file, &keys);
+    let backup = if args.file == Path::new("-") {
+        Backup::from_reader(std::io::stdin().lock(), Path::new("standard input"), &keys)
+    } else {
+        Backup::read(&args.file, &keys)
+    };
     let backup = backup.map_err(|error| Failure::error(error.to_string()))?;
     let mut result = summarize(&backup);
     let Some(dir) = &args.data_dir else {
@@ -28,7 +37,19 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
             _ => Ok(()),
         };
     };
-    let members = member_list(&args.members).map_err(anyhow::Error::from)?;
+
+    let zone = backup.state.standalone_zone();
+    let mut members = member_list(&args.members).map_err(anyhow::Error::from)?;
+    if members.is_empty() {
+        if zone.is_none() {
+            return Err(Failure::usage(
+                "--members is required, because the backup has no mesh of a standalone zone",
+            ));
+        }
+        members
+            .insert(args.node_id.unwrap_or(SINGLE_REPLICA_ID), SINGLE_REPLICA_ADDRESS.to_owned());
+    }
+
     let lowest = || members.keys().next().copied().unwrap_or_default();
     let node = args.node_id.unwrap_or_else(lowest);
     let cluster = offline::restore(&backup, dir, node, &members)
@@ -44,10 +65,16 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         backup.state.len(),
         dir.display(),
     );
-    text.push_str(&start_instructions(
-        node,
-        members.keys().copied().filter(|id| *id != node).collect(),
-    ));
+    if !args.members.is_empty() {
+        let peers = members.keys().copied().filter(|id| *id != node).collect();
+        text.push_str(&start_instructions(node, peers));
+    }
+    if let Some(zone) = zone {
+        return print(format!(
+            "{text}Run `higuma remote run --zone {zone}` with this data directory, without --global."
+        ));
+    }
+
     let version = backup.state.version();
     let _ = write!(
         text,

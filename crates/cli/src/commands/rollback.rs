@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::output::{self, Format, confirm, note, print};
 
 pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let mesh = args.mesh.as_deref().unwrap_or(&session.mesh);
     let (key, target) = match (args.kind, &args.name) {
         (Some(kind), Some(name)) => {

@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::output::{note, print};
 
 pub(super) async fn rotate(args: &RotateArgs) -> Result<(), Failure> {
-    let client = Session::open(&args.connection)?.client;
+    let client = Session::open(&args.connection).await?.client;
     let request = Request::post(&["_cluster", "secrets-key"], json!({}));
     let result = client.send(&request).await?.body;
     let (summary, hint) = describe_rotation(&result);

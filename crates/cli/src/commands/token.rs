@@ -104,7 +104,7 @@ pub(crate) fn validity(valid_for: Duration) -> Result<Validity, Failure> {
 }
 
 async fn generate(connection: &Connection, kind: &str, body: Value) -> Result<(), Failure> {
-    let session = Session::open(connection)?;
+    let session = Session::open(connection).await?;
     // Nobody holds the token of a lost response.
     let request = Request::post(&["tokens", kind], body).repeatable();
     let response = session.client.send(&request).await?.body;
@@ -130,7 +130,7 @@ pub(crate) async fn token(args: &TokenArgs) -> Result<(), Failure> {
             if let Some(claims) = &file_claims {
                 tokens.push((self::id(claims)?, TokenKind::claims(claims)));
             }
-            let session = Session::open(connection)?;
+            let session = Session::open(connection).await?;
             let reaches_zones = tokens.iter().any(|(_, kind)| !matches!(kind, TokenKind::Users));
             for (id, kind) in tokens {
                 let path = kind.path(&["revocations", &id]);
@@ -141,7 +141,7 @@ pub(crate) async fn token(args: &TokenArgs) -> Result<(), Failure> {
         }
         TokenCommand::Keys { output, kind: kind_flags, connection } => {
             let path = TokenKind::from_flags(kind_flags).path(&[KEYS]);
-            let session = Session::open(connection)?;
+            let session = Session::open(connection).await?;
             let keys = session.client.send(&Request::get(&path)).await?.body;
             match output {
                 Format::Table => keys_table(&keys),
@@ -150,7 +150,7 @@ pub(crate) async fn token(args: &TokenArgs) -> Result<(), Failure> {
         }
         TokenCommand::RotateKey { kind: kind_flags, connection } => {
             let path = TokenKind::from_flags(kind_flags).path(&[KEYS]);
-            let session = Session::open(connection)?;
+            let session = Session::open(connection).await?;
             let request = Request::new(Method::POST, &path);
             let created = session.client.send(&request).await?.body;
             let kid = created["kid"].as_str().unwrap_or_default();
@@ -164,7 +164,7 @@ pub(crate) async fn token(args: &TokenArgs) -> Result<(), Failure> {
         }
         TokenCommand::DeleteKey { key, waiting, kind: kind_flags, connection } => {
             let path = TokenKind::from_flags(kind_flags).path(&[KEYS, key]);
-            let session = Session::open(connection)?;
+            let session = Session::open(connection).await?;
             session.client.send(&Request::new(Method::DELETE, &path).repeatable()).await?;
             print(format!("key {key} deleted; all tokens signed with it are revoked"))?;
             match TokenKind::from_flags(kind_flags) {
@@ -182,7 +182,7 @@ async fn replace_keys(
     waiting: &WaitFlags,
     connection: &Connection,
 ) -> Result<(), Failure> {
-    let client = Session::open(connection)?.client;
+    let client = Session::open(connection).await?.client;
     let request = Request::new(Method::POST, &kind.path(&["_replace-keys"]));
     let replaced: ReplacedKeys = client.fetch(&request).await?;
 

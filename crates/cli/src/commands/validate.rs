@@ -54,7 +54,7 @@ impl Report {
         let checked = manifest::check_sources(sources, options, Validator::Local);
         let checked = checked.map_err(|errors| input_errors.extend(errors)).unwrap_or_default();
         // A generator that printed nothing must not pass a pipeline.
-        if input_errors.is_empty() && checked.valid.is_empty() && checked.invalid == 0 {
+        if input_errors.is_empty() && checked.documents() == 0 {
             input_errors.push("no documents to validate".to_owned());
         }
         let warnings: Vec<_> = checked.valid.iter().flat_map(Manifest::located_warnings).collect();
@@ -83,15 +83,15 @@ impl Report {
         located.chain(self.input_errors.iter().map(|error| format!("error: {error}")))
     }
 
-    fn documents(&self) -> usize {
-        self.checked.valid.len() + self.checked.invalid
-    }
-
     fn summary(&self) -> String {
         let errors = self.checked.errors.len() + self.input_errors.len();
-        [(self.documents(), "document"), (errors, "error"), (self.warnings.len(), "warning")]
-            .map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }))
-            .join(", ")
+        [
+            (self.checked.documents(), "document"),
+            (errors, "error"),
+            (self.warnings.len(), "warning"),
+        ]
+        .map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }))
+        .join(", ")
     }
 
     fn to_json(&self) -> Value {
@@ -100,7 +100,7 @@ impl Report {
         errors.extend(self.input_errors.iter().map(|error| json!({"message": error})));
         json!({
             "valid": self.passed,
-            "documents": self.documents(),
+            "documents": self.checked.documents(),
             "errors": errors,
             "warnings": list(&self.warnings),
             "skipped": list(&self.checked.skipped),

@@ -13,7 +13,7 @@ use crate::output::{report, table};
 pub(crate) async fn version(args: &VersionArgs) -> Result<(), Failure> {
     let mut versions = json!({"client": {"version": env!("CARGO_PKG_VERSION")}});
     if !args.client {
-        let (client, mut servers) = (Session::open(&args.connection)?.client, Vec::new());
+        let (client, mut servers) = (Session::open(&args.connection).await?.client, Vec::new());
         for server in client.servers() {
             let mut entry = json!({"server": address::display(server)});
             match client.send_to(server, &Request::get(&[])).await {

@@ -33,7 +33,7 @@ const MAX_BARS: usize = 10;
 const MAX_LISTED: usize = 20;
 
 pub(crate) async fn wait(args: &WaitArgs) -> Result<(), Failure> {
-    let client = Session::open(&args.connection)?.client;
+    let client = Session::open(&args.connection).await?.client;
     let latest = latest_version(&client).await?;
     let version = args.version.unwrap_or(latest);
     if version > latest {

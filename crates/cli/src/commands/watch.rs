@@ -19,7 +19,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_EVENT_BYTES: usize = 64 << 20;
 
 pub(crate) async fn watch(args: &WatchArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let mut from = args.from;
     if args.output == Format::Table {
         print(row(&changes::HEADER.map(str::to_owned)))?;

@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::output::{confirm, note, print, table};
 
 pub(crate) async fn replace(args: &ReplaceZoneArgs) -> Result<(), Failure> {
-    let (client, zone) = (Session::open(&args.connection)?.client, &args.name);
+    let (client, zone) = (Session::open(&args.connection).await?.client, &args.name);
     let Some(owned) = fetch_owned(&client, zone).await? else {
         let text = format!(
             "zone {zone} not found. Run this command against the global control plane; it \
@@ -53,7 +53,7 @@ pub(crate) async fn revoke(args: &RevokeZoneArgs) -> Result<(), Failure> {
     let name = &args.name;
     let certificate =
         args.certificate.as_deref().map(|file| read_serial(file, name)).transpose()?;
-    let client = Session::open(&args.connection)?.client;
+    let client = Session::open(&args.connection).await?.client;
     let body = json!({"certificate": certificate, "clientTime": now().0});
     let request = Request::post(&["zones", name, "_revoke"], body).idempotent()?;
     let response = require_global(client.send(&request).await)?.body;
@@ -131,7 +131,7 @@ fn read_serial(file: &Path, zone: &str) -> Result<String, Failure> {
 }
 
 pub(crate) async fn rotate_cas(args: &RotateCasArgs) -> Result<(), Failure> {
-    let (client, name) = (Session::open(&args.connection)?.client, &args.name);
+    let (client, name) = (Session::open(&args.connection).await?.client, &args.name);
     let request = Request::post(&["zones", name, "_rotate-cas"], json!({}));
     let response = require_global(client.send(&request).await)?;
     let meshes = response.body["meshes"].as_array().map_or(0, Vec::len);

@@ -15,6 +15,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
+use higuma_kubernetes::check_container_patch;
 use higuma_model::{Author, Document, Key, Scope, Violation, check};
 use serde_json::Value;
 
@@ -68,11 +69,20 @@ struct Origin {
 #[derive(Debug, Default)]
 pub(crate) struct Checked {
     pub(crate) valid: Vec<Manifest>,
+    /// The number of valid ContainerPatches, which are not resources of a control plane.
+    pub(crate) container_patches: usize,
     /// The number of documents that have errors.
     pub(crate) invalid: usize,
     pub(crate) errors: Vec<Diagnostic>,
     /// Documents that are not applicable, with the reason.
     pub(crate) skipped: Vec<Diagnostic>,
+}
+
+impl Checked {
+    /// Returns the number of documents that were not skipped.
+    pub(crate) fn documents(&self) -> usize {
+        self.valid.len() + self.container_patches + self.invalid
+    }
 }
 
 /// The validator of kinds that only some control planes accept, such as Dataplane.
@@ -174,6 +184,18 @@ pub(crate) fn check_sources(
         };
         let declared = value["type"].as_str().zip(value["name"].as_str());
         origin.resource = declared.map(|(kind, name)| format!("{kind:.64} {name:.253}"));
+
+        if validator == Validator::Local && origin.kubernetes && value["type"] == "ContainerPatch" {
+            match check_container_patch(&value) {
+                Ok(()) => checked.container_patches += 1,
+                Err(violation) => {
+                    checked.invalid += 1;
+                    checked.errors.push(origin.diagnostic(&violation.field, &violation.reason));
+                }
+            }
+            continue;
+        }
+
         let mut body = value;
         let (key, mut violations, warnings) = validate(&mut body, options, validator);
         violations.extend(key.as_ref().and_then(|key| find_duplicate(&mut seen, key, &origin)));

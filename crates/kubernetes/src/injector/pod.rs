@@ -23,6 +23,8 @@ const PROXY_UID: u32 = 5678;
 const MAX_CONTAINERS: usize = 256;
 /// The values of a ContainerPatch are JSON within strings, and take up to 500 times their size once parsed.
 const MAX_PATCH_BYTES: usize = 128 << 10;
+/// The default port of a MeshMetric's Prometheus backend.
+const METRICS_PORT: u16 = 5670;
 const MOUNT: &str = "/run/higuma";
 const CA_ANNOTATION: &str = "higuma.io/control-plane-ca";
 const DATAPLANE_ANNOTATION: &str = "higuma.io/dataplane";
@@ -134,6 +136,13 @@ pub(crate) struct Settings {
     #[arg(long, env = "HIGUMA_RESOURCES", value_name = "JSON", default_value = "{}")]
     #[arg(value_parser = |text: &str| serde_json::from_str::<Value>(text))]
     pub(crate) resources: Value,
+    /// Limits of the injected containers, if a ResourceQuota requires them and nothing else sets them
+    #[arg(long, env = "HIGUMA_QUOTA_LIMITS", value_name = "JSON", default_value = "{}")]
+    #[arg(value_parser = |text: &str| serde_json::from_str::<Value>(text))]
+    pub(crate) quota_limits: Value,
+    /// Add prometheus.io annotations for the sidecar to pods that have none
+    #[arg(long, env = "HIGUMA_SCRAPE_ANNOTATIONS")]
+    pub(crate) scrape_annotations: bool,
     /// Lifetime of a proxy's token in seconds
     ///
     /// The kubelet replaces it after a day, or after 80% of its lifetime if that is earlier.
@@ -268,6 +277,9 @@ impl Injection<'_> {
         metadata["annotations"]["kuma.io/sidecar-injected"] = "true".into();
         metadata["annotations"][CA_ANNOTATION] = self.ca.as_str().into();
         metadata["annotations"][DATAPLANE_ANNOTATION] = dataplane.to_string().into();
+        if self.settings.scrape_annotations {
+            add_scrape_annotations(&mut metadata["annotations"]);
+        }
     }
 
     fn volumes(&self) -> [Value; 2] {
@@ -361,6 +373,7 @@ impl Injection<'_> {
             env.push(json!({"name": name, "value": value}));
         }
         container["env"] = env.into();
+        container["ports"] = json!([{"name": "mesh-metrics", "containerPort": METRICS_PORT}]);
         container["restartPolicy"] = "Always".into();
         container["volumeMounts"] = json!([
             {"name": "higuma-identity", "mountPath": MOUNT, "readOnly": true},
@@ -378,6 +391,37 @@ impl Injection<'_> {
 /// Returns an environment variable, escaped against the kubelet's `$(NAME)` expansion.
 fn variable(name: &str, value: &str) -> Value {
     json!({"name": name, "value": value.replace('$', "$$")})
+}
+
+/// The annotations can name only one port, so those of the application take precedence.
+fn add_scrape_annotations(annotations: &mut Value) {
+    let mut existing = annotations.as_object().into_iter().flatten();
+    if existing.any(|(name, _)| name.starts_with("prometheus.io/")) {
+        return;
+    }
+
+    annotations["prometheus.io/scrape"] = "true".into();
+    annotations["prometheus.io/port"] = METRICS_PORT.to_string().into();
+}
+
+/// Rejects a mesh label other than the one that the pod was injected with, which its agent keeps using.
+pub(super) fn check_mesh_label(pod: &Value) -> Result<()> {
+    #[derive(serde::Deserialize)]
+    struct Injected {
+        mesh: String,
+    }
+
+    let Ok(Injected { mesh }) = serde_json::from_str(annotation(pod, DATAPLANE_ANNOTATION)) else {
+        return Ok(());
+    };
+    let label = pod["metadata"]["labels"][labels::MESH].as_str().unwrap_or(DEFAULT_MESH);
+    ensure!(
+        label == mesh,
+        "a running pod cannot leave mesh {mesh:.63}: set the label {} in its template or on its \
+         namespace, and replace the pod",
+        labels::MESH
+    );
+    Ok(())
 }
 
 /// Parses the operations of a ContainerPatch, whose values are encoded as JSON strings.

@@ -11,6 +11,8 @@ fn inject(changes: &Value, container: &Value) -> anyhow::Result<(Value, Vec<Stri
         image,
         image_pull_policy,
         resources: json!({}),
+        quota_limits: json!({}),
+        scrape_annotations: false,
         token_seconds: 600,
         close_denied_connections: true,
     };

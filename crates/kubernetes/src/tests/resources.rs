@@ -166,6 +166,13 @@ fn chart_rejects_unknown_and_invalid_values() {
     for (values, error) in [
         (json!({"controlPlane": {"replica": 3}}), "controlPlane.replica: is not a value"),
         (json!({"controlPlane": {"replicas": 2}}), "must be one of"),
+        (json!({"image": {"digest": "latest"}}), "image.digest must be"),
+        (json!({"commonLabels": {"a": 1}}), "commonLabels.a: must be of type"),
+        (
+            json!({"injector": {"podLabels": {"app.kubernetes.io/name": "a"}}}),
+            "the chart sets the label",
+        ),
+        (json!({"backup": {"enabled": true}}), "needs backup.volume"),
         (
             json!({"controlPlane": {"mode": "global"}, "ingress": {"enabled": true}}),
             "are for zones",

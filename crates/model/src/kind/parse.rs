@@ -4,11 +4,15 @@ use std::str::FromStr;
 
 use super::Kind;
 
+const CONTAINER_PATCH: &str = "ContainerPatch";
+
 /// An error from parsing a [`Kind`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnknownKind {
     #[error("Higuma does not support Kuma's {name} yet{}", alternative(.0), name = .0)]
     Unsupported(String),
+    #[error("a {CONTAINER_PATCH} exists only on Kubernetes: manage it with kubectl")]
+    ContainerPatch,
     #[error("{0} is a Kong Mesh type, which Higuma does not support")]
     KongMesh(String),
     #[error("unknown type {given:?}{}; run `higuma explain` to list the types", hint(.given))]
@@ -38,6 +42,9 @@ impl FromStr for Kind {
         if let Some(kind) = Self::ALL.into_iter().find(|kind| kind.name() == name) {
             return Ok(kind);
         }
+        if name == CONTAINER_PATCH {
+            return Err(UnknownKind::ContainerPatch);
+        }
         if KUMA_KINDS.contains(&name) {
             return Err(UnknownKind::Unsupported(name.to_owned()));
         }
@@ -62,7 +69,6 @@ const KONG_KINDS: &[&str] = &[
 /// unsupported instead of unknown.
 pub const KUMA_KINDS: &[&str] = &[
     "Config",
-    "ContainerPatch",
     "MeshGateway",
     "MeshGatewayConfig",
     "MeshGatewayInstance",

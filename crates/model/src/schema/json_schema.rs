@@ -186,7 +186,12 @@ fn shape(value: &Shape) -> Value {
         Shape::Struct => json!({"type": "object"}),
         Shape::Enum { names, unsupported } => {
             let supported = names.iter().filter(|name| !unsupported.contains(name));
-            json!({"type": "string", "enum": supported.collect::<Vec<_>>()})
+            let mut schema = json!({"type": "string", "enum": supported.collect::<Vec<_>>()});
+            for name in *unsupported {
+                let reason = format!("Higuma does not support this value yet{}", alternative(name));
+                schema["x-unsupported-values"][*name] = reason.into();
+            }
+            schema
         }
         Shape::Plugin { supported, .. } => json!({"type": "string", "enum": supported}),
         Shape::Optional(inner) => shape(inner),

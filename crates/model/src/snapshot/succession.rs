@@ -1,6 +1,7 @@
 //! The lineage of clusters that were restored from a backup or from a surviving node.
 
 use super::{ClusterId, Contents, Snapshot, Upstream};
+use crate::{Kind, Owner};
 
 /// Maximum number of recorded predecessors. A peer that missed more restores than this sees an
 /// unrelated history.
@@ -28,6 +29,14 @@ impl Snapshot {
         let excess = contents.predecessors.len().saturating_sub(MAX_PREDECESSORS);
         contents.predecessors.drain(..excess);
         Self::from(contents)
+    }
+
+    /// Returns the name of the standalone zone that has written this state. Only such a zone owns meshes.
+    pub fn standalone_zone(&self) -> Option<&str> {
+        self.of_kind(Kind::Mesh).find_map(|mesh| match &mesh.owner {
+            Owner::Zone(zone) => Some(&**zone),
+            Owner::Global => None,
+        })
     }
 
     /// Returns the last position inherited from `cluster`, if it is a predecessor.

@@ -24,7 +24,7 @@ use crate::document::Document;
 use crate::schema::{self, Source};
 use crate::spec::{Dataplane, Mesh, Zone, ZoneIngress};
 use crate::violation::{Violation, Violations, path};
-use crate::{Kind, SecretBytes, Spec, policy_scope};
+use crate::{Kind, Scope, SecretBytes, Spec, labels, policy_scope};
 pub(crate) use meta::MAX_LABELS;
 pub use meta::is_dns_label;
 
@@ -74,6 +74,14 @@ pub(crate) struct Validation {
 pub(crate) fn run(document: &Document, strict: bool) -> Validation {
     let mut report = Report::default();
     meta::check(document, &mut report.violations);
+    let has_no_mesh = document.kind.scope() == Scope::Global && document.kind != Kind::Mesh;
+    if has_no_mesh && document.labels.contains_key(labels::MESH) {
+        report.warn(
+            "mesh",
+            &format!("has no effect, because a {} applies to all meshes", document.kind),
+        );
+    }
+
     let parsed = schema::parse_typed(document.kind, &document.spec, SpecSource::User);
     let spec = match (document.kind, parsed) {
         (_, Some(parsed)) => check_typed(document.kind, parsed, strict, &mut report),

@@ -29,6 +29,20 @@
     conf: {imports: [default-proxy], modifications: [{virtualHost: {<<: *header, operation: patch}}]}
   changes: *patched
 
+- name: a patch has a duration in Go's format
+  policies:
+  - type: MeshProxyPatch
+    spec:
+      targetRef: *web
+      default:
+        appendModifications:
+        - virtualHost:
+            operation: Patch
+            match: {name: admin}
+            jsonPatches: [{op: add, path: /routes/0/route/timeout, value: 200ms}]
+  changes:
+  - {call: web admin, app: {delay: [1200]}, expect: status=504}
+
 - name: a patch that Envoy rejects is skipped
   skipped: true
   policies:

@@ -43,6 +43,66 @@ async fn validate_accepts_the_examples() -> Result<()> {
 }
 
 #[tokio::test]
+async fn validate_reads_go_durations_in_patches() -> Result<()> {
+    let validate = |value: &str| {
+        let change = json!({"cluster": {"operation": "Patch", "value": value}});
+        let patch = json!({"type": "MeshProxyPatch", "name": "a", "spec": {"default": {"appendModifications": [change]}}});
+        higuma("validate -f -").stdin(&patch.to_string())
+    };
+
+    for value in [
+        "connectTimeout: 2m",
+        "health_checks: [{interval: 1h30m, timeout: 1.5s}]",
+        "typedExtensionProtocolOptions: {a: {commonHttpProtocolOptions: {idleTimeout: 250ms}, \
+         '@type': type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions}}",
+    ] {
+        validate(value).ok().await?;
+    }
+
+    let output = validate("healthChecks: [{interval: soon}]").exits(1).await?;
+    assert_contains(&output.stdout, "healthChecks[0].interval must be a duration");
+    Ok(())
+}
+
+#[tokio::test]
+async fn validate_warns_about_the_mesh_of_a_global_kind() -> Result<()> {
+    let spec = json!({"selector": {"meshService": {}}, "template": "{{ .DisplayName }}.test"});
+    let metadata =
+        json!({"name": "a", "namespace": "kuma-system", "labels": {"kuma.io/mesh": "default"}});
+    for document in [
+        json!({"type": "HostnameGenerator", "name": "a", "mesh": "default", "spec": spec}),
+        json!({"apiVersion": "kuma.io/v1alpha1", "kind": "HostnameGenerator", "metadata": metadata, "spec": spec}),
+    ] {
+        higuma("validate -f -").stdin(&document.to_string()).prints("mesh: has no effect").await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn validate_checks_container_patches() -> Result<()> {
+    let patch = |operation: &str| {
+        format!(
+            "apiVersion: kuma.io/v1alpha1\nkind: ContainerPatch\nmetadata: {{name: a}}\nspec: {{sidecarPatch: [{operation}]}}"
+        )
+    };
+
+    let valid = patch("{op: add, path: /tty, value: 'true'}");
+    higuma("validate -f -").stdin(&valid).prints("1 document, 0 errors").await?;
+    higuma("apply -f - --server 127.0.0.1:1").stdin(&valid).fails(1, "with kubectl").await?;
+
+    for (operation, error) in [
+        ("{op: test, path: /tty, value: 'true'}", "sidecarPatch[0].op: must be one of"),
+        ("{op: add, path: /tty, value: true}", "must be a string"),
+        ("{op: add, path: /image, value: envoy}", "value must be JSON"),
+        ("{op: remove, paht: /tty}", "paht: is not a field"),
+    ] {
+        let output = higuma("validate -f -").stdin(&patch(operation)).exits(1).await?;
+        assert_contains(&output.stdout, error);
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn validate_reports_every_error_of_every_document() -> Result<()> {
     let validate =
         |args: &str| higuma(&format!("validate -f - -f gone.yaml {args}")).stdin(INVALID);

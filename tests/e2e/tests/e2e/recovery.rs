@@ -62,6 +62,61 @@ fn recover(lab: &Lab, command: &str) -> Result<Exec> {
 }
 
 #[tokio::test]
+async fn standalone_zone_is_restored_from_a_backup() -> Result<()> {
+    let topology = Topology::new()
+        .zone("east", 1)
+        .workload("east", Workload::new("web").upstream("api"))
+        .workload("east", Workload::new("api"));
+    let lab = Lab::loopback(topology).await?;
+    let load = Load::start(&lab, &[("web", "api")])?;
+    lab.cli("backup saved").ok().await?;
+    apply(&lab, &allow("later", "*"), "--wait").ok().await?;
+
+    wipe(&lab, "remote-east").await?;
+    let restore = lab.cli("restore saved --secrets-key-file pki/secrets.keys --data-dir");
+    restore.args([lab.data_dir("remote-east")?]).prints("--zone east").await?;
+    lab.start("remote-east").await?;
+
+    let permissions = lab.cli("get traffic-permissions").prints("allow-all").await?;
+    assert_omits(&permissions.stdout, "later");
+    load.wait_for("web", "api", 100).await?;
+    load.finish().await?;
+
+    // The proxies follow the restored zone.
+    lab.cli("delete traffic-permission allow-all").ok().await?;
+    let api = lab.upstream("web", "api")?;
+    wait_eq("the status", 403, async || Ok(api.get("/").await?.status)).await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn restored_state_keeps_its_role() -> Result<()> {
+    let standalone = Lab::loopback(Topology::new().zone("east", 1)).await?;
+    let federated = Lab::loopback(Topology::new().globals(1).zone("east", 1)).await?;
+    standalone.cli("backup saved").ok().await?;
+    federated.cli("backup saved").ok().await?;
+
+    for (source, target, node, error) in [
+        (&standalone, &federated, "global-1", "belongs to a standalone zone"),
+        (&federated, &standalone, "remote-east", "restored from a global"),
+    ] {
+        wipe(target, node).await?;
+        let keys = source.dir().join("pki/secrets.keys");
+        target.configure(node, Settings::new().flag("--secrets-key-file", keys.display()))?;
+
+        let members = format!("1={}:5684", target.address(node)?);
+        let restore = format!(
+            "restore saved --members {members} --secrets-key-file pki/secrets.keys --data-dir"
+        );
+        source.cli(&restore).args([target.data_dir(node)?]).ok().await?;
+        assert_contains(&failed_start(target, node, 1).await?, error);
+    }
+
+    standalone.finish()?;
+    federated.finish()
+}
+
+#[tokio::test]
 async fn zones_fence_rolled_back_global_until_adopted() -> Result<()> {
     let (lab, load) = start_with_load(3).await?;
     let with_global_down = async |script| {

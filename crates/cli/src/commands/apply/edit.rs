@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::output::{self, Format, note, print};
 
 pub(crate) async fn edit(args: &EditArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let resource = &args.resource;
     let key =
         resource.selection.key(resource.name.as_ref(), session.mesh(resource.mesh.as_ref()))?;

@@ -23,7 +23,7 @@ pub(crate) use edit::edit;
 use transaction::{Batch, Preview, WriteOptions};
 
 pub(crate) async fn apply(args: &ApplyArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.connection)?;
+    let session = Session::open(&args.connection).await?;
     let documents = session.load(&args.file, args.mesh.as_deref(), !args.lenient).await?;
     let batches = transaction::batches(&documents);
     let wait = args.waiting.before_write(&session).await;

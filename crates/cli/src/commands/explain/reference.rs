@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use higuma_model::Kind;
+use higuma_model::{Author, Document, Kind};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::{Field, schemas};
@@ -84,25 +85,53 @@ fn row(field: &Field<'_>, sections: &[Field<'_>]) -> String {
     format!("| `{}`{status} | {kind} | {text} |", field.name)
 }
 
+/// Something that Kuma supports and a validator rejects, although the schema does not say so.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Rejected {
+    /// The entry in the table, in Markdown.
+    text: String,
+    /// A part of the error for `document`.
+    error: String,
+    document: Value,
+}
+
+fn rejected_by_validators() -> Vec<Rejected> {
+    let text = fs::read_to_string(root().join("crates/cli/testdata/rejected.yaml")).unwrap();
+    serde_saphyr::from_str(&text).unwrap()
+}
+
 /// Lists each of Kuma's kinds with the fields and values that are rejected.
 fn compatibility() -> String {
+    let by_validators = rejected_by_validators();
+
     let mut rows = BTreeMap::new();
     for (kind, schema) in schemas() {
-        let rejected = Field::root(&schema).descendants().into_iter().flat_map(|field| {
-            let values = field.element()["x-unsupported-values"].as_object().into_iter().flatten();
-            let values = values.map(|(value, _)| format!("`{}: {value}`", field.path));
-            values
-                .chain(field.unsupported().map(|_| format!("`{}`", field.path)))
-                .collect::<Vec<_>>()
-        });
-        let (rejected, file) =
-            (rejected.collect::<Vec<_>>().join(", "), kind.name().to_lowercase());
+        let mut rejected = Vec::new();
+        for field in Field::root(&schema).descendants() {
+            for (value, _) in
+                field.element()["x-unsupported-values"].as_object().into_iter().flatten()
+            {
+                rejected.push(format!("`{}: {value}`", field.path));
+            }
+            if field.unsupported().is_some() {
+                rejected.push(format!("`{}`", field.path));
+            }
+        }
+        for case in by_validators.iter().filter(|case| case.document["type"] == kind.name()) {
+            rejected.push(case.text.clone());
+        }
+
+        let rejected = if rejected.is_empty() { "Nothing".to_owned() } else { rejected.join(", ") };
+        let file = kind.name().to_lowercase();
+        rows.insert(kind.name(), format!("| [{kind}]({file}.md) | {rejected} |"));
+    }
+
+    for kind in [Kind::DataplaneInsight, Kind::GlobalSecret, Kind::ZoneInsight] {
+        assert_eq!(kind.info().author, Author::ControlPlane);
         rows.insert(
             kind.name(),
-            format!(
-                "| [{kind}]({file}.md) | {} |",
-                if rejected.is_empty() { "Nothing" } else { &rejected }
-            ),
+            format!("| {kind} | The whole kind. Only the control plane writes it. |"),
         );
     }
     rows.extend(
@@ -112,7 +141,7 @@ fn compatibility() -> String {
         "ContainerPatch",
         "| ContainerPatch | Nothing. It exists only on Kubernetes. |".to_owned(),
     );
-    let intro = "Each kind's page gives the reasons. See also the [differences in behavior](../kuma-compatibility.md).";
+    let intro = "`higuma validate` gives the reasons. See also the [differences in behavior](../kuma-compatibility.md).";
     let rows = rows.into_values().collect::<Vec<_>>().join("\n");
     format!("{HEADER}\n\n# Kuma's kinds\n\n{intro}\n\n| Kind | Rejected |\n|---|---|\n{rows}\n")
 }
@@ -156,6 +185,16 @@ fn generated_files_are_current() {
         }
     }
     assert!(outdated.is_empty(), "run `make generate` to update or remove {outdated:#?}");
+}
+
+#[test]
+fn validators_reject_what_the_table_lists() {
+    for Rejected { text, error, document } in rejected_by_validators() {
+        let document = Document::parse(document).unwrap();
+        let violations = higuma_model::check(&document, true).expect_err(&text);
+        let is_listed = violations.iter().any(|violation| violation.to_string().contains(&error));
+        assert!(is_listed, "{text}: {violations:?}");
+    }
 }
 
 #[test]

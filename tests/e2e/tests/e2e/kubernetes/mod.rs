@@ -1,5 +1,6 @@
 //! Higuma on a real Kubernetes cluster.
 
+mod access;
 mod joining;
 mod long;
 mod pod_security;
@@ -15,6 +16,8 @@ static ONE_CLUSTER: Mutex<()> = Mutex::const_new(());
 
 /// Runs `higuma` in the control plane's pod.
 const HIGUMA: &str = "kubectl -n kuma-system exec -i higuma-control-plane-0 -- higuma";
+
+const OPTIONAL_VALUES: &str = include_str!("../../../testdata/chart-values.yaml");
 
 async fn with_cluster(test: impl AsyncFnOnce(&Cluster) -> Result<()>) -> Result<()> {
     let _guard = ONE_CLUSTER.lock().await;
@@ -33,6 +36,7 @@ async fn standalone_zone_runs_workloads() -> Result<()> {
         pod_security::check(cluster).await?;
         joining::check(cluster).await?;
         resources::check_rendering(cluster).await?;
+        access::check(cluster).await?;
         resources::check_validation(cluster).await?;
         resources::check_denial_without_injectors(cluster).await?;
         resources::check_sources(cluster).await?;

@@ -29,7 +29,12 @@ pub(super) async fn check_rendering(cluster: &Cluster) -> Result<()> {
     let global = json!({"controlPlane": {"mode": "global", "tls": {"extraNames": ["a", "b"]}}});
     let [helm, own] =
         ["helm template higuma deploy/chart --include-crds", "higuma install control-plane"];
-    for values in [json!({}), zone, global] {
+    let mut optional: Value = serde_saphyr::from_str(super::OPTIONAL_VALUES)?;
+    optional["image"]["digest"] = format!("sha256:{}", "0".repeat(64)).into();
+    optional["metrics"]["podMonitor"] = json!({"enabled": true, "labels": {"release": "a"}});
+    optional["controlPlane"]["maintenance"] = true.into();
+
+    for values in [json!({}), zone, global, optional] {
         cluster.write("values.json", &values.to_string())?;
         let expected = render(format!("{helm} -n other -f values.json")).await?;
         let actual = render(format!("{own} -n other -f values.json")).await?;
