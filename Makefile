@@ -116,11 +116,13 @@ test-long: ## Run the nightly suites (ONLY="chaos-all mutants" selects some)
 
 e2e-long: build ## Run the slow end-to-end tests, including the Compose lab
 	-@scripts/setup-docker
+	-@scripts/setup-workloads --all >/dev/null
 	@PATH=$$(scripts/unpack $(POSTGRES)) $(STEP) $@ $(RUN_LONG) $(E2E) -- long:: --skip upgrade:: --skip kubernetes::
 
 kubernetes: build ## Inject failures into a mesh on Kubernetes
 	-@scripts/setup-receivers
 	-@scripts/cluster setup
+	-@scripts/setup-workloads --all >/dev/null
 	@$(STEP) $@ $(RUN_LONG) $(E2E) -- kubernetes::long::
 
 rolling-upgrade: build ## Upgrade a mesh under load from an earlier commit (OLD=commit)

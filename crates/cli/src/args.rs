@@ -263,11 +263,7 @@ pub(crate) enum InstallCommand {
 pub(crate) enum UninstallCommand {
     /// Stop redirecting this host's traffic
     #[command(after_long_help = "Examples:\n  higuma uninstall transparent-proxy")]
-    TransparentProxy {
-        /// Print the nftables commands and change nothing
-        #[arg(long)]
-        dry_run: bool,
-    },
+    TransparentProxy(higuma_dp::redirect::UninstallArgs),
 }
 
 /// Returns the definitions of all commands.

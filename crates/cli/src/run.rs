@@ -66,8 +66,8 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
             Ok(injector::run(*args).await?)
         }
         Command::Install { command } => install(command),
-        Command::Uninstall { command: UninstallCommand::TransparentProxy { dry_run } } => {
-            report(redirect::uninstall(dry_run)?)
+        Command::Uninstall { command: UninstallCommand::TransparentProxy(args) } => {
+            report(redirect::uninstall(&args)?)
         }
         Command::DemoApp(args) => Ok(demo_app::run(args).await?),
     }

@@ -29,6 +29,9 @@ const MAX_CACHE_BYTES: usize = 2 << 20;
 const MAX_DATAGRAM_BYTES: usize = 8 << 10;
 /// Timeout for one server. glibc waits 5 s for the proxy, which leaves time for a second server.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the last server. It outlasts glibc's two attempts, because a client repeats a query
+/// that is slow or lost, but may accept a failure.
+const LAST_SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The host's resolver settings.
 #[derive(Debug, Default)]
@@ -181,14 +184,16 @@ impl DnsProxy {
     /// Tries each server until one does not fail or refuse, as a stub resolver does.
     async fn forward(&self, query: &[u8], transport: Transport) -> Vec<u8> {
         let (resolver, mut last) = (self.resolver.borrow().clone(), None);
-        for &server in &resolver.servers {
+        for (index, &server) in resolver.servers.iter().enumerate() {
+            let is_last = index + 1 == resolver.servers.len();
+            let limit = if is_last { LAST_SERVER_TIMEOUT } else { SERVER_TIMEOUT };
             let exchange = async {
                 match transport {
                     Transport::Udp => exchange_udp(server, query).await,
                     Transport::Tcp => exchange_tcp(server, query).await,
                 }
             };
-            match timeout(SERVER_TIMEOUT, exchange).await {
+            match timeout(limit, exchange).await {
                 Ok(Ok(response)) => {
                     let code = ResponseCode::from_low(response[3] & 0x0f);
                     last = Some(response);

@@ -112,6 +112,11 @@ impl Admin {
         self.stats(LISTENER_STATS).await?.check_listeners(from_control_plane)
     }
 
+    /// Makes Envoy reopen its access log files before it next writes to them.
+    pub(crate) async fn reopen_logs(&self) -> Result<(), AdminError> {
+        self.post("/reopen_logs").await
+    }
+
     /// Waits for any response, which shows that Envoy's main thread is not blocked.
     pub(crate) async fn ping(&self) -> Result<(), CallError> {
         call::read_body(self.get("/ready").await?, MAX_RESPONSE_BYTES).await?;

@@ -63,7 +63,13 @@ pub(crate) fn start(
     metrics: &Metrics,
     (tasks, done): (&mut Tasks, &tokio_util::sync::CancellationToken),
 ) -> anyhow::Result<()> {
-    let current = || Arc::new(resolver());
+    let current = move || {
+        let settings = resolver();
+        for server in &settings.servers {
+            announce(*server, port);
+        }
+        Arc::new(settings)
+    };
     let (sender, resolver) = watch::channel(current());
     let (counts, limiter) = (QueryCounts::default(), LogRateLimiter::default());
     metrics.register(|registry| counts.register(registry));
@@ -96,6 +102,18 @@ pub(crate) fn start(
         Ok(())
     });
     Ok(())
+}
+
+/// Makes the redirect rules capture the queries to `server`.
+fn announce(mut server: SocketAddr, dns_port: u16) {
+    server.set_port(dns_port);
+    let any: IpAddr =
+        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+
+    // The rules drop the datagram, so even success is an error. The next reload repeats it.
+    if let Ok(socket) = std::net::UdpSocket::bind((any, 0)) {
+        drop(socket.send_to(&[], server));
+    }
 }
 
 /// Binds with `SO_REUSEPORT`, as Envoy does, so that a successor can start while this proxy drains.

@@ -37,10 +37,14 @@ use tracker::{Change, HealthTracker, ProbeResult};
 type Statuses = Vec<Option<InboundHealth>>;
 
 /// Spawns a proxy's health checks. They stop when the returned set is dropped.
+///
+/// While `on_standby` is set, all inbounds are reported as unhealthy: without redirection, other
+/// proxies would send mTLS to the application itself.
 pub(crate) fn spawn(
     document: &ProxyDocument,
     instance: &str,
     control_plane: &ControlPlane,
+    on_standby: &watch::Receiver<bool>,
 ) -> JoinSet<Infallible> {
     let mut tasks = JoinSet::new();
     let targets = targets(document);
@@ -51,7 +55,7 @@ pub(crate) fn spawn(
     let proxy = [&document.mesh, &document.name, instance].map(str::to_owned);
     tasks.spawn(report_to_all(control_plane.clone(), proxy, statuses.subscribe()));
     for (index, target) in targets.into_iter().enumerate() {
-        tasks.spawn(monitor(target, index, statuses.clone()));
+        tasks.spawn(monitor(target, index, statuses.clone(), on_standby.clone()));
     }
     tasks
 }
@@ -94,9 +98,16 @@ async fn monitor(
     target: Target,
     index: usize,
     statuses: Arc<watch::Sender<Statuses>>,
+    mut on_standby: watch::Receiver<bool>,
 ) -> Infallible {
     let settings = target.settings;
     let mut tracker = HealthTracker::new(settings.healthy_threshold, settings.unhealthy_threshold);
+    if *on_standby.borrow() {
+        statuses.send_modify(|all| all[index] = Some(target.health(&tracker)));
+        // An error means that the proxy is exiting.
+        drop(on_standby.wait_for(|on_standby| !on_standby).await);
+    }
+
     let mut prober = Prober {
         redirected: target.redirected,
         http: target.http.clone(),

@@ -26,6 +26,7 @@ mod health;
 mod host;
 mod kubelet;
 mod lifecycle;
+mod log_rotation;
 mod outbounds;
 mod overload;
 mod ports;

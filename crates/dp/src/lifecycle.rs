@@ -8,6 +8,8 @@ mod metrics;
 use std::convert::Infallible;
 use std::io::PipeWriter;
 use std::net::SocketAddr;
+use std::os::unix::net::UnixDatagram;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -24,12 +26,13 @@ use crate::access_log::AccessLogs;
 use crate::bootstrap::{Progress, Request};
 use crate::envoy::{Binary, STOP_TIMEOUT, StartOptions};
 use crate::ports::{Ports, ReservedPort, listeners};
+use crate::redirect::Stage;
 use crate::settings::Settings;
 use crate::upstream_limit::ProcessLimits;
 use crate::{
     Admin, BoundOutbounds, Envoy, KubeletArgs, Launcher, ProxyArgs, ProxyDocument, health, scrape,
 };
-use crate::{host, overload, redirect, replicas};
+use crate::{host, lock, log_rotation, overload, redirect, replicas};
 use agent::Agent;
 use leave::{LEAVE_TIMEOUT, LeaveRequest, MIRROR_GRACE, MIRROR_TIMEOUT};
 use metrics::ProxyMetrics;
@@ -134,6 +137,7 @@ pub async fn run_proxy(
     };
     // Serve diagnostics until Envoy exits, so that the shutdown is observable.
     let done = CancellationToken::new();
+    log_rotation::start(&agent.admin, &mut tasks, done.clone())?;
     if let Some(port) = sidecar.dns_port {
         crate::dns::start(port, agent.names(), &metrics, (&mut tasks, &done))?;
     }
@@ -150,6 +154,8 @@ pub async fn run_proxy(
         resolver,
         metrics: ProxyMetrics::register(&metrics),
         stop: tasks.token(),
+        stage: Mutex::default(),
+        on_standby: watch::Sender::new(false),
         document,
         args,
         binary,
@@ -195,6 +201,10 @@ struct Proxy {
     readiness: watch::Sender<Readiness>,
     metrics: ProxyMetrics,
     stop: CancellationToken,
+    /// The socket that announces the [`Stage`] of a transparent proxy.
+    stage: Mutex<Option<UnixDatagram>>,
+    /// Whether the host has yet to start redirecting traffic to this transparent proxy.
+    on_standby: watch::Sender<bool>,
     /// Held until Envoy exits.
     sidecar: Sidecar,
     agent: Agent,
@@ -290,11 +300,14 @@ impl Proxy {
         access_logs: PipeWriter,
     ) -> anyhow::Result<()> {
         self.set_not_ready("starting");
+        if self.sidecar.dns_port.is_some() {
+            self.on_standby.send_replace(!redirect::is_active().await);
+        }
         // Start before Envoy, so that the proxy's health is known when it registers.
-        let mut health_checks = self
-            .sidecar
-            .health_checks
-            .then(|| health::spawn(&self.document, &self.instance, &self.settings.control_plane));
+        let mut health_checks = self.sidecar.health_checks.then(|| {
+            let on_standby = self.on_standby.subscribe();
+            health::spawn(&self.document, &self.instance, &self.settings.control_plane, &on_standby)
+        });
         let mut envoy = Envoy::start(StartOptions {
             binary: &self.binary,
             launcher: &self.launcher,
@@ -329,7 +342,7 @@ impl Proxy {
             never = rejections => match never {},
             never = replicas => match never {},
             Some(never) = &mut limiter => match never {},
-            never = redirect::monitor(&self.readiness), if self.sidecar.dns_port.is_some() => {
+            never = self.monitor_redirection(), if self.sidecar.dns_port.is_some() => {
                 match never {}
             }
             error = health::wait_for_failure(&mut health_checks) => return Err(error),
@@ -366,12 +379,33 @@ impl Proxy {
         request
     }
 
+    /// Tells `higuma install` and `uninstall` when they can change the redirect rules.
+    fn announce(&self, stage: Stage) {
+        match stage.announce() {
+            Ok(socket) => *lock(&self.stage) = Some(socket),
+            Err(error) => tracing::warn!(%error, ?stage, "failed to announce the proxy's stage"),
+        }
+    }
+
+    /// Monitors the redirect rules once they are active.
+    async fn monitor_redirection(&self) -> Infallible {
+        let mut on_standby = self.on_standby.subscribe();
+        // Cannot fail, because the proxy owns the sender.
+        drop(on_standby.wait_for(|on_standby| !on_standby).await);
+        redirect::monitor(&self.readiness).await
+    }
+
     /// Mirrors Envoy's readiness in `/ready`.
     async fn watch_readiness(&self, admin: Admin, dynamic: bool) -> Infallible {
         let mut previous = None;
         loop {
             let current = admin.ready(dynamic).await;
             if previous.as_ref() != Some(&current) {
+                if current.is_ok() && self.sidecar.dns_port.is_some() {
+                    self.announce(Stage::Serving);
+                    redirect::wait_until_active(&self.readiness).await;
+                    self.on_standby.send_replace(false);
+                }
                 self.agent.status.envoy_ready.send_replace(current.is_ok());
                 match &current {
                     Ok(()) => {
@@ -405,6 +439,9 @@ impl Proxy {
             self.document.dataplane().is_some_and(|it| !it.networking.inbound.is_empty());
         if has_inbounds && self.settings.control_plane.is_mirrored() {
             leave.wait_unmirrored(&self.settings.control_plane).await;
+        }
+        if self.sidecar.dns_port.is_some() {
+            self.announce(Stage::Draining);
         }
         envoy.drain(self.args.drain_time).await;
         let status = envoy.stop().await.context("failed to stop Envoy")?;

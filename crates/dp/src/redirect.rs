@@ -4,8 +4,10 @@
 //! covers the VIPs, because the kernel routes a packet before it applies a rule.
 
 mod args;
+mod conntrack;
 mod host;
 mod rules;
+mod stage;
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -24,9 +26,10 @@ use tokio::sync::watch;
 use crate::dns;
 use crate::health::is_listening;
 use crate::outbounds::{Change, RouteType, route};
-pub use args::InstallArgs;
 use args::PortRange;
-use rules::{DnsCapture, Exclusions, Rules};
+pub use args::{InstallArgs, UninstallArgs};
+use rules::{ACTIVE_PROBE_PORT, DnsCapture, Exclusions, INSTALLED_PROBE_PORT, Rules};
+pub(crate) use stage::Stage;
 
 /// The packaged unit that installs the rules at boot, and the file with its flags.
 const UNIT: &str = "higuma-transparent-proxy.service";
@@ -126,7 +129,8 @@ fn is_local(server: &SocketAddr) -> bool {
 /// Installs or replaces the rules (`higuma install transparent-proxy`).
 ///
 /// # Errors
-/// Fails without changing the rules if a user, `nft` or a privilege is missing, or Kuma's rules exist.
+/// Fails without changing the rules if a user, `nft` or a privilege is missing, Kuma's rules exist,
+/// or `--wait` times out.
 pub fn install(args: &InstallArgs) -> Result<Outcome> {
     let rules = args.rules()?;
     let mut notes = Vec::new();
@@ -137,18 +141,59 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
                 .to_owned(),
         );
     }
-    if args.dry_run {
-        return Ok(Outcome { output: rules.script().trim_end().to_owned(), notes });
+
+    let mut script = if args.standby { rules.standby_script() } else { rules.script() };
+    for server in dns::resolver().servers {
+        script += &rules::add_resolver(server.ip());
     }
+    let full_script = format!("{script}{}", rules.firewall_script());
+    if args.dry_run {
+        return Ok(Outcome { output: full_script.trim_end().to_owned(), notes });
+    }
+
     host::check_privileges()?;
     host::check_no_kuma_rules()?;
+    if rules.redirects_inbound && host::forwards_ports()? {
+        notes.push(
+            "warning: this host forwards ports, whose connections will go to the proxy instead. \
+             Those of Docker's default configuration keep working. For any other, set the inbound's \
+             serviceAddress to the container's address, or use --exclude-inbound-ports"
+                .to_owned(),
+        );
+    }
+    if args.wait {
+        Stage::Serving.wait_for_start().context(
+            "no proxy listens, so nothing was changed: run this command with --standby, then start \
+             the proxy and check its log",
+        )?;
+    }
+
     let added = match route(Change::Add, RouteType::Unicast) {
         Err(Errno::EXIST) => false,
         result => result.map(|()| true).context("failed to add the route for VIPs; is `lo` up?")?,
     };
-    if let Err(error) = host::nft(&["-f", "-"], &rules.script()) {
+    let mut result = host::nft(&["-f", "-"], &full_script);
+    // Some kernels do not let rules rewrite packets, for example in a user namespace.
+    if result.is_err() {
+        result = host::nft(&["-f", "-"], &script);
+        notes.push(format!(
+            "warning: a firewall on this host sees the proxy's ports instead of the original ones: \
+             allow inbound port {}, and outbound ports {} and {} on loopback addresses",
+            rules.inbound_port, rules.outbound_port, rules.dns_port
+        ));
+    }
+    if let Err(error) = result {
         added.then(|| route(Change::Remove, RouteType::Unicast)).transpose()?;
         return Err(error.context("nothing was changed"));
+    }
+
+    if args.standby {
+        notes.push(format!(
+            "Start `higuma dp run` as user {}, then repeat this command with --wait instead of \
+             --standby.",
+            args.proxy_user
+        ));
+        return Ok(Outcome { output: "transparent proxy on standby".to_owned(), notes });
     }
     if !args.no_persist && has_unit() {
         persist(&args.environment(&rules))
@@ -157,20 +202,25 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     } else if !args.no_persist {
         notes.push("The rules last until this host or container restarts.".to_owned());
     }
-    notes.push(format!("Connections fail until `higuma dp run` runs as user {}.", args.proxy_user));
+    if !args.wait {
+        let user = &args.proxy_user;
+        notes.push(format!("Connections fail until `higuma dp run` runs as user {user}."));
+    }
     Ok(Outcome { output: "transparent proxy installed".to_owned(), notes })
 }
 
 /// Removes what [`install`] added (`higuma uninstall transparent-proxy`).
 ///
 /// # Errors
-/// Fails if `nft` or a privilege is missing.
-pub fn uninstall(dry_run: bool) -> Result<Outcome> {
-    if dry_run {
+/// Fails if `nft` or a privilege is missing, or `--wait` times out.
+pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
+    if args.dry_run {
         return Ok(Outcome { output: rules::DELETE.trim_end().to_owned(), notes: Vec::new() });
     }
     host::check_privileges()?;
     let existed = host::nft(&["list", "tables"], "")?.lines().any(|t| t == "table inet higuma");
+    let notes = if existed { end_redirection(args)? } else { Vec::new() };
+
     if Path::new(UNIT_ENVIRONMENT).exists() && has_unit() {
         host::run("systemctl", &["disable", UNIT], "")?;
         std::fs::remove_file(UNIT_ENVIRONMENT).context(UNIT_ENVIRONMENT)?;
@@ -181,9 +231,32 @@ pub fn uninstall(dry_run: bool) -> Result<Outcome> {
         result => result.context("failed to remove the route for VIPs")?,
     }
     let output = if existed { "removed" } else { "was not installed" };
-    let note = "Applications now accept connections without mTLS. Stop the proxy if it still runs.";
-    let notes = existed.then(|| note.to_owned()).into_iter().collect();
     Ok(Outcome { output: format!("transparent proxy {output}"), notes })
+}
+
+/// Stops redirecting, so that the table can be removed. Returns notes for the operator.
+fn end_redirection(args: &UninstallArgs) -> Result<Vec<String>> {
+    if args.wait {
+        let left = Stage::Serving.wait_for_end();
+        left.context("the proxy is still in the mesh, so nothing was changed: stop it")?;
+    }
+    host::nft(&["-f", "-"], &rules::stop_redirecting())?;
+
+    let mut notes = vec!["Applications now accept connections without mTLS.".to_owned()];
+    if args.wait {
+        let exited = Stage::Draining.wait_for_end();
+        exited.context("redirection has ended, but the proxy still drains: repeat this command")?;
+    } else {
+        notes.push("Stop the proxy if it still runs.".to_owned());
+    }
+
+    if let Err(error) = conntrack::delete_dns_entries() {
+        notes.push(format!(
+            "warning: some DNS queries may fail for two minutes, because their connection \
+             tracking entries were not deleted: {error}"
+        ));
+    }
+    Ok(notes)
 }
 
 /// Returns whether systemd has the unit, and would run it in this network namespace.
@@ -214,7 +287,7 @@ pub(crate) async fn check(settings: &TransparentProxying, dns_port: u16) -> Resu
     let addresses = ports.map(|(_, port)| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
     // A draining predecessor listens instead, and a port conflict is reported later.
     let _listeners = addresses.map(|address| (!is_listening(address)).then(|| listen(address)));
-    check_exempt().await?;
+    check_exempt(INSTALLED_PROBE_PORT).await?;
     for ((flag, port), address) in ports.into_iter().zip(addresses) {
         ensure!(
             !matches!(probe(address).await, Some(Ok(()))),
@@ -225,12 +298,32 @@ pub(crate) async fn check(settings: &TransparentProxying, dns_port: u16) -> Resu
     Ok(())
 }
 
+/// Returns whether the rules are installed and not on standby.
+pub(crate) async fn is_active() -> bool {
+    check_exempt(ACTIVE_PROBE_PORT).await.is_ok()
+}
+
+/// Waits while the rules are on standby, and reports that in the log and in `readiness`.
+pub(crate) async fn wait_until_active(readiness: &watch::Sender<Readiness>) {
+    if is_active().await {
+        return;
+    }
+
+    let reason = "traffic is not redirected yet: run `higuma install transparent-proxy --wait`";
+    tracing::info!("{reason}");
+    readiness.send_modify(|readiness| readiness.wait(COMPONENT, reason));
+    while !is_active().await {
+        tokio::time::sleep(PROBE_TIMEOUT).await;
+    }
+    readiness.send_modify(|readiness| readiness.done(COMPONENT));
+}
+
 /// Reports in the log and in `readiness` whenever the rules are missing.
 pub(crate) async fn monitor(readiness: &watch::Sender<Readiness>) -> Infallible {
     let mut was_missing = false;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let result = check_exempt().await;
+        let result = check_exempt(ACTIVE_PROBE_PORT).await;
         match (&result, std::mem::replace(&mut was_missing, result.is_err())) {
             (Err(error), false) => {
                 tracing::error!("traffic bypasses mTLS and permissions: {error}");
@@ -259,9 +352,9 @@ async fn probe(address: SocketAddr) -> Option<std::io::Result<()>> {
 }
 
 /// Connects to a VIP, which the rules refuse only for the proxy's user.
-async fn check_exempt() -> Result<()> {
+async fn check_exempt(port: u16) -> Result<()> {
     let uid = rustix::process::geteuid().as_raw();
-    match probe((vip::RANGE.0, 9).into()).await {
+    match probe((vip::RANGE.0, port).into()).await {
         Some(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
         _ => bail!(
             "the Dataplane uses transparent proxying, but the host does not redirect traffic to \

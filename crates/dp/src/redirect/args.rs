@@ -1,4 +1,4 @@
-//! Flags of `higuma install transparent-proxy`.
+//! Flags of `higuma install transparent-proxy` and its reverse.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -12,6 +12,11 @@ const EXAMPLES: &str = "\
 Examples:
   Redirect a VM's traffic to a proxy that runs as the user higuma-dp:
     sudo higuma install transparent-proxy
+
+  Add a running application without failing a call:
+    sudo higuma install transparent-proxy --standby
+    sudo systemctl start higuma-dp@web
+    sudo higuma install transparent-proxy --wait
 
   Keep a node exporter and a metadata service outside the mesh:
     sudo higuma install transparent-proxy --exclude-inbound-ports 9100 \\
@@ -77,7 +82,26 @@ pub struct InstallArgs {
     /// Do not restore the rules at boot, even if the systemd unit is installed
     #[arg(long, env = "HIGUMA_NO_PERSIST", hide_short_help = true)]
     pub(super) no_persist: bool,
+    /// Let the proxy start, but redirect no traffic until this command runs again with --wait
+    #[arg(long, conflicts_with = "wait", hide_short_help = true)]
+    pub(super) standby: bool,
+    /// Redirect traffic only once the proxy listens, which may take up to five minutes
+    #[arg(long, hide_short_help = true)]
+    pub(super) wait: bool,
     /// Print the nftables rules and change nothing
+    #[arg(long)]
+    pub(super) dry_run: bool,
+}
+
+/// Flags of `higuma uninstall transparent-proxy`.
+#[derive(Args, Clone, Debug)]
+pub struct UninstallArgs {
+    /// Keep redirecting until the proxy has left the mesh, and let its connections drain
+    ///
+    /// Stop the proxy while this command waits. Each step may take up to five minutes.
+    #[arg(long)]
+    pub(super) wait: bool,
+    /// Print the nftables commands and change nothing
     #[arg(long)]
     pub(super) dry_run: bool,
 }

@@ -47,14 +47,30 @@ pub(super) fn check_privileges() -> Result<()> {
     Ok(())
 }
 
-/// Fails if Kuma's rules are installed. `nft` does not list those of iptables-legacy.
-pub(super) fn check_no_kuma_rules() -> Result<()> {
+/// Returns the host's rules as text, including the NAT rules of iptables-legacy, which `nft` omits.
+fn ruleset() -> Result<String> {
     let mut rules = nft(&["--terse", "list", "ruleset"], "")?;
     for (tables, program) in [("ip", "iptables-legacy-save"), ("ip6", "ip6tables-legacy-save")] {
         if read(format!("/proc/net/{tables}_tables_names")).lines().any(|table| table == "nat") {
             rules += &run(program, &["-t", "nat"], "").ok().flatten().unwrap_or_default();
         }
     }
+    Ok(rules)
+}
+
+/// Returns whether another program forwards ports, as container runtimes do.
+pub(super) fn forwards_ports() -> Result<bool> {
+    // Higuma's own rules translate to `daddr`, and Docker's resolver is on loopback.
+    let is_local = |rule: &str| rule.ends_with("daddr") || rule.contains("127.0.0.11");
+    let translates = |rule: &str| {
+        ["dnat to ", "dnat ip to ", "dnat ip6 to ", "DNAT"].iter().any(|text| rule.contains(text))
+    };
+    Ok(ruleset()?.lines().any(|rule| translates(rule) && !is_local(rule)))
+}
+
+/// Fails if Kuma's rules are installed.
+pub(super) fn check_no_kuma_rules() -> Result<()> {
+    let rules = ruleset()?;
     if let Some(chain) = rules.split([' ', ':', '\n']).find(|word| word.contains("MESH_OUTBOUND")) {
         bail!(
             "Kuma's transparent proxy rules are installed (chain {chain}): remove them with \

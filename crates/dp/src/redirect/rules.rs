@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use higuma_model::spec::TransparentProxying;
 use ipnet::IpNet;
@@ -17,7 +17,35 @@ const NOT_SYN: &str = "tcp flags & (syn | ack) != syn return";
 /// The VIPs: 240.0.0.0/4 without the broadcast address.
 const VIPS: &str = "240.0.0.0-255.255.255.254";
 
-/// The queries that go to the proxy.
+/// A port of the VIPs that refuses the proxy's connections whenever the rules are installed.
+pub(super) const INSTALLED_PROBE_PORT: u16 = 9;
+/// Like [`INSTALLED_PROBE_PORT`], but it does not respond while the rules are on standby.
+pub(super) const ACTIVE_PROBE_PORT: u16 = 10;
+
+/// The host's current and former resolvers. A host has three at a time.
+const RESOLVER_SETS: &str = "\
+table inet higuma {
+  set resolvers4 { type ipv4_addr; flags dynamic; size 256; }
+  set resolvers6 { type ipv6_addr; flags dynamic; size 256; }
+}
+";
+
+/// Rules that give a redirected packet the destination that its sender chose.
+const TO_ORIGINAL: &[&str] = &[
+    "meta l4proto tcp tcp dport set ct original proto-dst",
+    "meta l4proto udp udp dport set ct original proto-dst",
+    "meta nfproto ipv4 ip daddr set ct original ip daddr",
+    "meta nfproto ipv6 ip6 daddr set ct original ip6 daddr",
+];
+/// Rules that undo [`TO_ORIGINAL`].
+const TO_PROXY: &[&str] = &[
+    "meta l4proto tcp tcp dport set ct reply proto-src",
+    "meta l4proto udp udp dport set ct reply proto-src",
+    "meta nfproto ipv4 ip daddr set ct reply ip saddr",
+    "meta nfproto ipv6 ip6 daddr set ct reply ip6 saddr",
+];
+
+/// Which of the queries to the host's resolvers go to the proxy. Those to other servers never do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DnsCapture {
     None,
@@ -46,23 +74,124 @@ pub(super) struct Rules {
     pub(super) excluded_uids: BTreeSet<u32>,
 }
 
+/// A base chain of the table.
+struct Chain {
+    name: &'static str,
+    /// The chain's type, hook and priority.
+    hook: &'static str,
+    rules: Vec<String>,
+}
+
+impl Chain {
+    fn new(name: &'static str, hook: &'static str, rules: Vec<String>) -> Self {
+        Self { name, hook, rules }
+    }
+}
+
+/// Returns a script that adds those of the chains that have rules.
+fn add_chains(chains: &[Chain]) -> String {
+    let mut script = "table inet higuma {\n".to_owned();
+    for Chain { name, hook, rules } in chains {
+        if !rules.is_empty() {
+            let rules = rules.join("\n    ");
+            script += &format!("  chain {name} {{\n    type {hook};\n    {rules}\n  }}\n");
+        }
+    }
+    script + "}\n"
+}
+
+/// Returns a script that stops redirecting new connections. The chains remain, because the kernel
+/// translates the packets of open connections only while there is a NAT chain.
+pub(super) fn stop_redirecting() -> String {
+    let mut script = String::new();
+    for name in ["inbound", "inbound_guard", "outbound", "dns_zone"] {
+        script += &format!("add chain inet higuma {name}\nflush chain inet higuma {name}\n");
+    }
+    script
+}
+
+/// Returns a script that captures the queries to `server` before the agent has announced it.
+pub(super) fn add_resolver(server: IpAddr) -> String {
+    let set = if server.is_ipv4() { "resolvers4" } else { "resolvers6" };
+    format!("add element inet higuma {set} {{ {server} }}\n")
+}
+
 impl Rules {
     /// Returns a script for `nft -f` that replaces the table in one transaction.
     pub(super) fn script(&self) -> String {
-        // Container runtimes translate addresses at -100. Published ports are theirs, but DNS is not.
+        // Container runtimes translate addresses at -100, which must not bypass the proxy.
         let chains = [
-            ("inbound", "nat hook prerouting priority -90", self.inbound_chain()),
-            ("inbound_guard", "filter hook input priority filter", self.inbound_guard_chain()),
-            ("outbound", "nat hook output priority -110", self.outbound_chain()),
-            ("dns_zone", "filter hook output priority raw", self.dns_zone_chain()),
-            ("guard", "filter hook output priority filter", self.guard_chain()),
-            ("source", "nat hook postrouting priority srcnat", self.source_chain()),
+            Chain::new("inbound", "nat hook prerouting priority -110", self.inbound_chain()),
+            Chain::new(
+                "inbound_guard",
+                "filter hook input priority -170",
+                self.inbound_guard_chain(),
+            ),
+            Chain::new("application", "nat hook output priority -120", self.application_chain()),
+            Chain::new("outbound", "nat hook output priority -110", self.outbound_chain()),
+            Chain::new("resolvers", "filter hook output priority raw", self.resolvers_chain()),
+            Chain::new("dns_zone", "filter hook output priority raw", self.dns_zone_chain()),
+            Chain::new("guard", "filter hook output priority -95", self.guard_chain()),
+            Chain::new("source", "nat hook postrouting priority srcnat", self.source_chain()),
         ];
-        let chains = chains.into_iter().filter(|(.., rules)| !rules.is_empty());
-        let chains = chains.map(|(name, hook, rules)| {
-            format!("  chain {name} {{\n    type {hook};\n    {}\n  }}\n", rules.join("\n    "))
-        });
-        format!("{DELETE}table inet higuma {{\n{}}}\n", chains.collect::<String>())
+        format!("{DELETE}{RESOLVER_SETS}{}", add_chains(&chains))
+    }
+
+    /// Returns a script with which the agent can start, but which leaves existing traffic alone.
+    pub(super) fn standby_script(&self) -> String {
+        let uid = self.proxy_uid;
+        let rule = format!("add rule inet higuma outbound ip daddr {VIPS} meta l4proto tcp");
+
+        let mut script = self.script() + &stop_redirecting();
+        script += &format!("{rule} meta skuid != {uid} redirect to :{}\n", self.outbound_port);
+        script += &format!("{rule} tcp dport {ACTIVE_PROBE_PORT} drop\n");
+        script
+    }
+
+    /// Returns an addition to [`script`](Self::script) that keeps the host's firewall working.
+    ///
+    /// A firewall runs after the redirection, so it would see only the proxy's ports, and no table
+    /// can override another's verdict. The first packet of a connection therefore gets its original
+    /// destination back while it passes the firewall's priorities.
+    pub(super) fn firewall_script(&self) -> String {
+        let inbound = |destination: &[&str]| {
+            let mut rules = vec!["iif lo return".to_owned()];
+            rules.extend(for_redirected(&[self.inbound_port], destination));
+            rules
+        };
+        let outbound_ports = [self.outbound_port, self.dns_port];
+        let outbound = |destination: &[&str]| for_redirected(&outbound_ports, destination);
+
+        add_chains(&[
+            Chain::new("before_input", "filter hook input priority -160", inbound(TO_ORIGINAL)),
+            Chain::new("after_input", "filter hook input priority 1000", inbound(TO_PROXY)),
+            Chain::new("before_output", "filter hook output priority -90", outbound(TO_ORIGINAL)),
+            Chain::new("after_output", "filter hook output priority 1000", outbound(TO_PROXY)),
+        ])
+    }
+
+    /// The proxy calls the application from a loopback address, which cannot be routed to a container.
+    /// Translating the destination to itself skips the runtime's rule, and reaches its listening socket.
+    fn application_chain(&self) -> Vec<String> {
+        let proxy = format!("meta skuid {} meta l4proto tcp", self.proxy_uid);
+        let v4 = TransparentProxying::source_for(Ipv4Addr::UNSPECIFIED.into());
+        let v6 = TransparentProxying::source_for(Ipv6Addr::UNSPECIFIED.into());
+        vec![
+            format!("{proxy} ip saddr {v4} dnat ip to ip daddr"),
+            format!("{proxy} ip6 saddr {v6} ip6 daddr != {v6} dnat ip6 to ip6 daddr"),
+        ]
+    }
+
+    /// The host's resolvers can change, and the agent has no privileges to change rules. It announces
+    /// each resolver by addressing an empty datagram to it, which never leaves the host.
+    fn resolvers_chain(&self) -> Vec<String> {
+        let Self { proxy_uid: uid, dns_port, .. } = self;
+        let announcement = format!("udp dport {dns_port} udp length 8 meta skuid {uid}");
+        vec![
+            format!("{announcement} add @resolvers4 {{ ip daddr }}"),
+            format!("{announcement} add @resolvers6 {{ ip6 daddr }}"),
+            format!("{announcement} drop"),
+        ]
     }
 
     fn inbound_chain(&self) -> Vec<String> {
@@ -113,23 +242,32 @@ impl Rules {
         rules.push(format!("ip daddr {VIPS} meta l4proto tcp redirect to :{outbound_port}"));
         rules.extend(self.outbound.networks("daddr"));
         let dns = format!("meta l4proto {{ tcp, udp }} th dport 53 redirect to :{dns_port}");
-        rules.extend(match self.dns {
-            DnsCapture::None => None,
-            DnsCapture::Local => Some(format!("fib daddr type local {dns}")),
-            DnsCapture::All => Some(dns),
-        });
-        rules.push("tcp dport 53 return".to_owned());
+        for resolver in ["ip daddr @resolvers4", "ip6 daddr @resolvers6"] {
+            match self.dns {
+                DnsCapture::None => {}
+                DnsCapture::Local => rules.push(format!("{resolver} fib daddr type local {dns}")),
+                DnsCapture::All => rules.push(format!("{resolver} {dns}")),
+            }
+        }
+        if self.dns != DnsCapture::All {
+            rules.push("tcp dport 53 return".to_owned());
+        }
         rules.push("fib daddr type local return".to_owned());
         rules.extend(set("tcp dport ", &self.outbound.ports, " return"));
         rules.push(format!("meta l4proto tcp redirect to :{outbound_port}"));
         rules
     }
 
-    /// Without their own zone, the proxy's queries would share connection tracking entries, and thus
-    /// verdicts, with earlier queries of the application from the same port.
+    /// Queries from one port share a connection tracking entry, and thus a verdict. Zones separate
+    /// those of the proxy, those of applications, and those sent while nothing is redirected.
     fn dns_zone_chain(&self) -> Vec<String> {
-        let rule = format!("meta skuid {} udp dport 53 ct original zone set 1", self.proxy_uid);
-        if self.dns == DnsCapture::None { Vec::new() } else { vec![rule] }
+        if self.dns == DnsCapture::None {
+            return Vec::new();
+        }
+        vec![
+            format!("meta skuid {} udp dport 53 ct original zone set 1 return", self.proxy_uid),
+            "udp dport 53 ct original zone set 2".to_owned(),
+        ]
     }
 
     /// Keeps the proxy from passing a connection through to itself, other users from answering in its
@@ -158,6 +296,25 @@ impl Exclusions {
         let rule = |family, networks| set(&format!("{family} {address} "), networks, " return");
         [rule("ip", v4), rule("ip6", v6)].into_iter().flatten()
     }
+}
+
+/// Returns a chain that applies `actions` to the new connections that were redirected to `ports`.
+fn for_redirected(ports: &[u16], actions: &[&str]) -> Vec<String> {
+    let mut rules = vec![
+        "ct state != new return".to_owned(),
+        "ct status & dnat == 0 return".to_owned(),
+        "meta l4proto != { tcp, udp } return".to_owned(),
+    ];
+
+    // nft 1.0 would list a set of these ports in a form that it cannot load again.
+    let is_other: String =
+        ports.iter().map(|port| format!(" ct reply proto-src != {port}")).collect();
+    for protocol in ["tcp", "udp"] {
+        rules.push(format!("meta l4proto {protocol}{is_other} return"));
+    }
+
+    rules.extend(actions.iter().map(ToString::to_string));
+    rules
 }
 
 /// Formats an anonymous set between two texts, or returns `None` if it is empty.

@@ -245,7 +245,8 @@ impl Context<'_> {
             if let Some(source) = source {
                 let (subject, fix) = (
                     format!("proxy {}", instance.proxy),
-                    "start the proxy, and allow connections to its inbound port",
+                    "start the proxy, and allow connections to its inbound port. For a transparent \
+                     proxy, a stateless firewall on its host must also allow port 15006",
                 );
                 let connected = self.connect(
                     source,

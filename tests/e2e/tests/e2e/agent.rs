@@ -243,3 +243,28 @@ async fn leaves_hung_or_degraded_replica() -> Result<()> {
     wait_traffic(&lab).await?;
     lab.finish()
 }
+
+#[tokio::test]
+async fn signal_reopens_rotated_access_log() -> Result<()> {
+    let lab = create(1).await?;
+    lab.up().await?;
+    let path = lab.dir().join("access.log");
+    let backends = json!([{"type": "File", "file": {"path": path}}]);
+    let spec = json!({"rules": [{"default": {"backends": backends}}]});
+    lab.apply(&json!({"type": "MeshAccessLog", "name": "file", "spec": spec}).to_string()).await?;
+
+    let load = Load::start(&lab, &[("web", "web")])?;
+    let has_lines = || async {
+        ensure!(!read(&lab, "access.log")?.is_empty());
+        Ok(())
+    };
+    eventually("requests are logged", has_lines).await?;
+
+    for signal in [Signal::USR1, Signal::HUP] {
+        std::fs::rename(&path, path.with_extension("old"))?;
+        lab.signal("web-dp", signal)?;
+        eventually("requests are logged to a new file", has_lines).await?;
+    }
+    load.finish().await?;
+    lab.finish()
+}

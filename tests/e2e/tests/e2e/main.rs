@@ -11,6 +11,7 @@ mod compose;
 mod demo;
 mod dev;
 mod diagnose;
+mod differential;
 mod dns;
 mod durability;
 mod examples;

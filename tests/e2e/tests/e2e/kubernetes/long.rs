@@ -9,6 +9,7 @@ use higuma_e2e::kubernetes::{Cluster, GLOBAL, MESH, ZONE, service};
 use higuma_e2e::*;
 
 use super::{HIGUMA, joining, with_cluster};
+use crate::differential::{Platform, Rows, Run, Security};
 
 const CONTROL_PLANE: &str = "-l app.kubernetes.io/component=control-plane";
 
@@ -62,6 +63,20 @@ impl Traffic {
         }
         Ok(())
     }
+}
+
+#[tokio::test]
+async fn differential_workloads_are_unchanged() -> Result<()> {
+    require!(Kubernetes, Binary("curl"));
+    let run = Run { platform: Platform::Kubernetes, rows: Rows::All, security: Security::Mtls };
+    with_cluster(async |cluster| {
+        let shell = |_host: &str, script: &str| {
+            let exec = cluster.sh(script).env("NODE", cluster.node.to_string());
+            exec.env("OUTSIDE", cluster.vm.to_string())
+        };
+        run.execute(shell).await
+    })
+    .await
 }
 
 /// Waits until all of a release's pods are current and ready, and old ones are gone.

@@ -79,6 +79,7 @@ async fn mesh_names_are_local_and_other_queries_are_forwarded() -> Result<()> {
         assert_eq!(dig(&lab, "web", &from_port(port)).await?, vip);
     }
 
+    check_other_server(&lab).await?;
     check_names_stay_in_mesh(&lab).await?;
 
     lab.stop("web-dp").await?;
@@ -86,6 +87,22 @@ async fn mesh_names_are_local_and_other_queries_are_forwarded() -> Result<()> {
     lab.spawn("web-dp").await?;
     assert_eq!(instance(&lab, "web", "api.mesh").await?, "api");
     lab.finish()
+}
+
+/// A server answers the queries addressed to it, and gains mesh names once it is the host's resolver.
+async fn check_other_server(lab: &Lab) -> Result<()> {
+    let _server = dnsmasq(lab, "db", ["--txt-record=text.test,other".to_owned()])?;
+    let server = lab.address("db")?;
+    for transport in ["+notcp", "+tcp"] {
+        let query = format!("+short {transport} @{server} text.test TXT");
+        let answer = eventually("a server responds", || dig(lab, "web", &query)).await?;
+        assert_eq!(answer, "\"other\"");
+    }
+
+    let original = lab.exec("web", "cat").args(["/etc/resolv.conf"]).ok().await?.stdout;
+    lab.set_resolv_conf("web", &format!("{original}nameserver {server}\n"))?;
+    resolve(lab, "web", &format!("@{server} api.mesh")).await?;
+    Ok(())
 }
 
 const PUBLIC_NAMES: &str = "

@@ -36,6 +36,9 @@ async fn install_is_atomic_and_reversible() -> Result<()> {
 
     lab.cli_on("vm", INSTALL).ok().await?;
     let installed = state(&lab).await?;
+    let save_and_restore = "nft list ruleset >saved.nft && nft flush ruleset && nft -f saved.nft";
+    lab.exec("vm", "sh").args(["-c", save_and_restore]).ok().await?;
+    assert_eq!(state(&lab).await?, installed);
     lab.cli_on("vm", &format!("{INSTALL} --exclude-inbound-ports 10-30,20-40")).ok().await?;
     assert_ne!(state(&lab).await?, installed);
     lab.cli_on("vm", INSTALL).ok().await?;
@@ -134,5 +137,32 @@ async fn redirection_cannot_be_bypassed_or_intercepted() -> Result<()> {
     let call = curl(&lab, "vm", "240.1.2.3").args(["--connect-timeout", "1", "--verbose"]);
     let output = call.run().await?;
     ensure!(output.stderr.contains("Trying") && !output.stderr.contains("> GET"), "{output}");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn forwarded_port_bypasses_the_proxy_only_if_excluded() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    let lab = hosts().await?;
+    for _ in 0..2 {
+        let output = lab.cli_on("vm", INSTALL).ok().await?;
+        ensure!(!output.stderr.contains("forwards ports"), "{output}");
+    }
+
+    // The peer also stands for the container.
+    let _container = lab.endpoint("peer", "peer", 80)?.listen()?;
+    let publish = format!(
+        "echo 1 >/proc/sys/net/ipv4/ip_forward
+         iptables -t nat -A PREROUTING -p tcp --dport 8080 -j DNAT --to-destination {}:80
+         iptables -t nat -A POSTROUTING -j MASQUERADE",
+        lab.address("peer")?
+    );
+    lab.exec("vm", "sh").args(["-ec", &publish]).ok().await?;
+    let published = lab.endpoint("peer", "vm", 8080)?;
+    ensure!(published.connect().await.is_err(), "the connection bypassed the proxy");
+
+    let install = lab.cli_on("vm", &format!("{INSTALL} --exclude-inbound-ports 8080"));
+    install.ok().await?.assert_stderr("forwards ports");
+    published.connect().await?;
     lab.finish()
 }

@@ -1,0 +1,177 @@
+# The commands of vm.yaml. They run in the lab's directory, on $HOST.
+# shellcheck shell=bash
+set -euo pipefail
+. "$DATA/common.sh"
+
+if [ "$HOST" = docker ] && ! has_all_rows; then exit; fi
+
+# The inbounds of each host, as SERVICE:PORT:PROTOCOL[:FURTHER FIELDS].
+declare -A inbounds=(
+    [client]='client:8080:http'
+    [member]='pool:8084:tcp'
+    [docker]='published:8080:http container:8081:http:"serviceAddress":"172.30.0.2"'
+    [server]='web:8080:http raw:8081:tcp h2:8082:http2 pool:8084:tcp redis:6379:tcp websocket:8090:http checksum:7000:tcp'
+)
+if has_all_rows; then
+    inbounds[server]+=' postgres:5432:tcp mariadb:3306:tcp etcd:2379:grpc tls:8443:tcp dns:53:tcp'
+fi
+
+# The remedies of workloads.yaml.
+exclusions=(--exclude-inbound-ports 7002,9100 --exclude-outbound-ports 5433 --exclude-outbound-networks "$EXCLUDED")
+
+higuma() {
+    HOME=$PWD XDG_CONFIG_HOME=$PWD "$HIGUMA" "$@"
+}
+
+apply_mesh() { # mTLS mode
+    local mtls=''
+    if [ "$SECURITY" = Mtls ]; then
+        mtls="mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin, mode: $1}]}"
+    fi
+
+    higuma apply --yes --wait --timeout 100s -f - <<END
+type: Mesh
+name: default
+$mtls
+---
+type: MeshTrafficPermission
+name: all
+spec: {from: [{targetRef: {kind: Mesh}, default: {action: Allow}}]}
+END
+}
+
+set_up_outside() {
+    publish domain corp.test
+    background serve_slow_dns
+    background serve_dns --local=/test/ --server=/slow.test/127.0.0.1#5353 --address="/corp.test/$SERVER" \
+        --address="/published.corp.test/container.corp.test/$DOCKER"
+    start_outside
+    await is_listening 53
+    apply_mesh PERMISSIVE
+}
+
+set_up_client() {
+    echo 'nameserver 127.0.0.53' >/etc/resolv.conf
+    background serve_dns --listen-address=127.0.0.53 --server="$OUTSIDE"
+    background serve_dns --listen-address=127.0.0.54 --address=/own.test/192.0.2.54
+    background serve_http
+    await lookup web.corp.test
+    await lookup @127.0.0.54 own.test
+
+    nft -f - <<END
+table inet firewall {
+    chain input {
+        type filter hook input priority filter; policy drop;
+        iif lo accept
+        ct state established,related accept
+    }
+    chain output {
+        type filter hook output priority filter; policy drop;
+        oif lo accept
+        ct state established,related accept
+        tcp dport 8086 reject with tcp reset
+        ip daddr 10.77.0.0/16 th dport < 10000 accept
+    }
+}
+END
+    nft --stateless list ruleset >"$WORK/$HOST.rules"
+}
+
+set_up_server() {
+    background serve_applications
+    wait_for_applications
+
+    iptables-restore <<END
+*filter
+:INPUT DROP
+-A INPUT -i lo -j ACCEPT
+-A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
+-A INPUT -p tcp --dport 8085 -j REJECT --reject-with tcp-reset
+-A INPUT -p tcp -m multiport --dports 53,2379,3306,5432,6379,7000,7002,8080:8090,8443,9100 -j ACCEPT
+-A INPUT -p udp -m multiport --dports 53,7001 -j ACCEPT
+COMMIT
+END
+    nft --stateless list ruleset >"$WORK/$HOST.rules"
+}
+
+set_up_docker() {
+    export DOCKER_HOST=unix://$WORK/docker.sock
+    echo '{}' >"$WORK/docker.json"
+    background dockerd --host "$DOCKER_HOST" --config-file "$WORK/docker.json" --data-root /run/data \
+        --storage-driver vfs --bip 172.30.0.1/24 --exec-opt native.cgroupdriver=cgroupfs
+    await docker version
+
+    mkdir "$WORK/image"
+    cp "$(command -v busybox)" "$WORK/image"
+    echo container >"$WORK/image/index.html"
+    tar -C "$WORK/image" -c . | docker import - httpd
+    docker run --detach --name httpd --publish 8080:8081 --publish 8081:8081 --publish 9100:8081 \
+        httpd /busybox httpd -f -p 8081
+    await http "$DOCKER:8080"
+}
+
+set_up_member() {
+    background serve_http
+    prepare_to_join
+    join
+    await http --fail pool.mesh
+}
+
+dataplane() {
+    local inbound service port protocol fields address=${HOST^^}
+    cat <<END
+type: Dataplane
+mesh: default
+name: $HOST
+networking:
+  address: ${!address}
+  transparentProxying: {redirectPortInbound: 15006, redirectPortOutbound: 15001}
+  inbound:
+END
+    for inbound in ${inbounds[$HOST]}; do
+        IFS=: read -r service port protocol fields <<<"$inbound"
+        echo "  - {port: $port, tags: {kuma.io/service: $service, kuma.io/protocol: $protocol}, $fields}"
+    done
+}
+
+install_rules() { # flags...
+    higuma install transparent-proxy --proxy-user 5678 --no-persist "${exclusions[@]}" "$@"
+}
+
+prepare_to_join() {
+    install_rules --standby
+    dataplane >"proxies/$HOST.yaml"
+    setpriv --reuid 5678 --inh-caps +dac_override --ambient-caps +dac_override \
+        "$HIGUMA" dp run --dataplane-file "proxies/$HOST.yaml" --dataplane-token-file "proxies/$HOST.token" \
+        --cp "$OUTSIDE:5678" --tls-ca pki/ca.pem --work-dir proxies --concurrency 1 \
+        --admin 127.0.0.1:9901 &>"$WORK/logs/$HOST-proxy" &
+    echo $! >"$WORK/$HOST.pid"
+
+    # The server stays on standby for a step, in which the mesh must not call it.
+    if [ "$HOST" = server ]; then await grep 'not redirected yet' "$WORK/logs/$HOST-proxy"; fi
+}
+
+join() {
+    install_rules --wait
+    await http --fail 127.0.0.1:5680/ready
+}
+
+use_mesh_names() {
+    await http --fail web.mesh
+    if has_all_rows; then await http --fail published.mesh; fi
+    publish domain mesh
+}
+
+pool_reaches_server() {
+    http pool.mesh/address | grep -Fx "$SERVER"
+}
+
+# A retry would hide a call to the server while its traffic is not redirected.
+pool_had_no_failed_attempt() {
+    http '127.0.0.1:9901/stats?filter=cluster.pool.upstream_cx_connect_fail' | tee /dev/stderr | grep ': 0$'
+}
+
+leave() {
+    kill "$(<"$WORK/$HOST.pid")"
+    higuma uninstall transparent-proxy --wait
+}

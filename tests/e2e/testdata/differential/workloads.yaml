@@ -1,0 +1,448 @@
+# The workloads of the differential tests. See tests/e2e/differential/table.rs for the fields, and
+# nginx.conf for the ports. After changing a difference, run `make generate`.
+#
+# Services are called as NAME.$DOMAIN. On VMs, that domain changes to `mesh` and back.
+
+# HTTP
+
+- name: http
+  sample: true
+  pace: fast
+  call: http web.$DOMAIN:8080
+  expect: hello
+
+- name: http-1.0
+  call: http --http1.0 web.$DOMAIN:8080
+  expect: hello
+
+- name: http-2
+  call: http --http2-prior-knowledge --write-out '%{http_version}' h2.$DOMAIN:8082
+  expect: hello 2
+
+- name: http-keep-alive
+  call: http "web.$DOMAIN:8080/?[1-3]"
+  expect: hello hello hello
+
+- name: http-error
+  call: http --write-out '%{http_code}' web.$DOMAIN:8080/error
+  expect: own error 503
+
+- name: http-unnormalized-path
+  call: http --path-as-is "web.$DOMAIN:8080/uri//a/../b%2Fc?d=%20"
+  expect: /uri//a/../b%2Fc?d=%20
+
+- name: http-compressed-download
+  call: http --compressed web.$DOMAIN:8080/large | cksum
+  expect: 3581800518 1288895
+
+- name: http-range
+  call: http --range 2-5 --write-out '%{http_code}' web.$DOMAIN:8080/large
+  expect: 2 3 206
+
+- name: http-chunked-upload
+  call: seq 20000 | http --upload-file - --write-out 'status %{http_code}' web.$DOMAIN:8080/upload$SRANDOM
+  expect: status 201
+
+- name: https
+  call: http --cacert $WORK/server.crt --connect-to ::tls.$DOMAIN:8443 https://server
+  expect: hello
+
+- name: websocket
+  sample: true
+  call: |
+    {
+      printf '%s\r\n' 'GET / HTTP/1.1' 'Host: websocket' 'Connection: Upgrade' 'Upgrade: websocket' \
+        'Sec-WebSocket-Version: 13' 'Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==' '' >&3
+      while read -r -t 20 line <&3 && [ "$line" != $'\r' ]; do :; done
+      printf '\x81\x85\0\0\0\0hello' >&3
+      timeout 20 head -c 7 <&3 | tail -c 5
+    } 3<>/dev/tcp/websocket.$DOMAIN/8090
+  expect: hello
+
+- name: prometheus
+  setup: |
+    echo '{global: {scrape_interval: 20s, scrape_timeout: 20s}, scrape_configs: [{job_name: web, file_sd_configs: [{files: [targets.yaml]}]}]}' >/run/prometheus.yaml
+    prometheus --config.file /run/prometheus.yaml --storage.tsdb.path /run/prometheus --log.level debug &>>$WORK/logs/prometheus &
+    query() { http 127.0.0.1:9090/api/v1/query --data-urlencode "query=$1" | grep -o '"[01]"'; }
+  call: |
+    echo "[{targets: ['web.$DOMAIN:8080']}]" >/run/targets.new
+    mv /run/targets.new /run/targets.yaml
+    await query "up{instance='web.$DOMAIN:8080'}" &>/dev/null
+    query 'min(min_over_time(up[1h]))'
+  expect: '"1"'
+
+# Databases, gRPC and plain sockets
+
+- name: redis
+  sample: true
+  pace: fast
+  call: ping_redis 3<>/dev/tcp/redis.$DOMAIN/6379
+  expect: +PONG
+
+- name: redis-pipeline
+  sample: true
+  call: seq -f 'SET key %g' 1000 | redis-cli -h redis.$DOMAIN --pipe | tail -n 1
+  expect: 'errors: 0, replies: 1000'
+
+- name: redis-blocking
+  call: redis-cli -h redis.$DOMAIN --no-raw blpop empty 1
+  expect: (nil)
+
+- name: postgres-transaction
+  call: psql -h postgres.$DOMAIN -qtA -c begin -c "create temp table t as select 'row'" -c 'table t' -c commit
+  expect: row
+
+- name: postgres-tls
+  call: PGSSLMODE=require psql -h postgres.$DOMAIN -tAc 'select version from pg_stat_ssl where pid = pg_backend_pid()'
+  expect: TLSv1.3
+
+- name: postgres-copy
+  call: psql -h postgres.$DOMAIN -c 'copy (select generate_series(1, 20000)) to stdout' | cksum
+  expect: 3231941463 108894
+
+- name: mariadb
+  call: mariadb --no-defaults -h mariadb.$DOMAIN -Ne "select 'row'"
+  expect: row
+
+- name: etcd-grpc
+  call: etcdctl --endpoints etcd.$DOMAIN:2379 --dial-timeout 20s --command-timeout 20s put key value
+  expect: OK
+
+- name: etcd-grpc-error
+  call: etcdctl --endpoints etcd.$DOMAIN:2379 --dial-timeout 20s --command-timeout 20s get key --rev 9999999 |& tail -n 1
+  expect: 'Error: etcdserver: mvcc: required revision is a future revision'
+
+- name: etcd-grpc-stream
+  call: |
+    head -n 3 <(exec timeout 20 etcdctl --endpoints etcd.$DOMAIN:2379 --dial-timeout 20s watch first --rev 1)
+    kill $!
+  expect: PUT first 1
+
+- name: tcp-half-close
+  setup: mkfifo /run/greeted
+  call: |
+    { echo hello; read </run/greeted; seq 20000; } |
+      socat -t 20 - TCP:checksum.$DOMAIN:7000 |
+      { read; echo >/run/greeted; cat; }
+  expect: 3231941463 108894
+
+- name: dns-server-over-tcp
+  call: lookup +tcp @dns.$DOMAIN own.test
+  expect: 192.0.2.53
+
+- name: outside-http
+  call: http $OUTSIDE:8080
+  expect: hello
+
+# Hosts
+
+- name: instance-of-meshed-service
+  only: vm
+  sample: true
+  from: member
+  pace: fast
+  call: http pool.mesh
+  expect: hello
+
+- name: call-from-server
+  only: vm
+  from: server
+  call: http $OUTSIDE:8080 web.$DOMAIN:8080 localhost:8083 $SERVER:8083
+  expect: hello hello hello hello
+
+- name: connection-opened-before-joining
+  only: vm
+  sample: true
+  setup: exec 3<>/dev/tcp/$SERVER/6379
+  call: ping_redis
+  expect: +PONG
+
+- name: dns-server-by-address
+  only: vm
+  sample: true
+  from: member
+  call: lookup @$SERVER own.test
+  expect: 192.0.2.53
+
+- name: dns-server-beside-local-resolver
+  only: vm
+  sample: true
+  call: lookup @127.0.0.54 own.test; lookup +tcp @127.0.0.54 own.test
+  expect: 192.0.2.54 192.0.2.54
+
+- name: dns-slow-answer
+  only: vm
+  pace: once
+  call: lookup slow.test
+  expect: 192.0.2.55
+
+- name: dns-from-one-port
+  only: vm
+  sample: true
+  call: lookup -b 127.0.0.1#5300 web.$DOMAIN | grep -c '^[0-9]'
+  expect: '1'
+
+- name: dns-from-port-first-used-inside
+  only: vm
+  sample: true
+  call: |
+    if [ $DOMAIN = mesh ]; then port=5301; fi
+    lookup -b $CLIENT#${port:-0} @$SERVER own.test
+  expect: 192.0.2.53
+
+- name: firewall-blocks-inbound-port
+  only: vm
+  sample: true
+  from: outside
+  call: http $SERVER:8085 2>/dev/null; echo exit $?
+  expect: exit 7
+
+- name: firewall-blocks-outbound-port
+  only: vm
+  sample: true
+  call: http $OUTSIDE:8086 2>/dev/null; echo exit $?
+  expect: exit 7
+
+- name: docker-published-port
+  only: vm
+  call: http published.$DOMAIN:8080
+  expect: container
+
+- name: docker-container-address
+  only: vm
+  call: http container.$DOMAIN:8081
+  expect: container
+
+- name: docker-call-from-container
+  only: vm
+  from: outside
+  pace: once
+  call: docker --host unix://$WORK/docker.sock exec httpd /busybox wget -qO- $OUTSIDE:8080
+  expect: hello
+
+# Services
+
+- {name: service-named-target-port, only: kubernetes, call: http named.$DOMAIN, expect: hello}
+- {name: service-short-name, only: kubernetes, call: http named.servers, expect: hello}
+- {name: service-several-ports, only: kubernetes, call: 'http ports.$DOMAIN:{80,81}', expect: hello hello}
+- {name: service-headless, only: kubernetes, call: 'http headless.$DOMAIN:8080', expect: hello}
+- {name: service-not-ready-addresses, only: kubernetes, pace: once, call: http unready.$DOMAIN, expect: hello}
+- {name: service-external-name, only: kubernetes, call: http alias.$DOMAIN, expect: hello}
+- {name: service-without-selector, only: kubernetes, call: http manual.$DOMAIN, expect: hello}
+- {name: service-local-traffic, only: kubernetes, call: http local.$DOMAIN, expect: hello}
+- {name: service-traffic-distribution, only: kubernetes, call: http close.$DOMAIN, expect: hello}
+- {name: service-load-balancer, only: kubernetes, call: http exposed.$DOMAIN, expect: hello}
+- {name: service-unmeshed, only: kubernetes, call: http unmeshed.$DOMAIN, expect: hello}
+- {name: service-mixed, only: kubernetes, call: 'http mixed.$DOMAIN:{80,81}', expect: hello hello}
+- {name: service-dns-over-udp, only: kubernetes, call: lookup @dns.$DOMAIN own.test, expect: 192.0.2.53}
+
+- name: service-mixed-reaches-all
+  only: kubernetes
+  pace: once
+  call: |
+    http --header 'Connection: close' "mixed.$DOMAIN/instance?[1-60]" | sort -u
+  expect: nginx-0 nginx-1 unmeshed
+
+- name: service-session-affinity
+  only: kubernetes
+  pace: once
+  call: |
+    http --header 'Connection: close' "sticky.$DOMAIN/instance?[1-20]" | sort -u | cut -d - -f 1
+  expect: nginx
+
+- name: service-without-endpoints
+  only: kubernetes
+  pace: once
+  call: or_failed http empty.$DOMAIN
+  expect: failed
+
+- name: api-server
+  only: kubernetes
+  call: http --insecure https://kubernetes.default/livez/ping | grep -c 'ok\|Forbidden'
+  expect: '1'
+
+# Pods
+
+- name: pod-name
+  only: kubernetes
+  pace: once
+  call: http nginx-{0,1}.headless.$DOMAIN:8080/instance
+  expect: nginx-0 nginx-1
+
+- name: pod-copied
+  only: kubernetes
+  from: outside
+  pace: once
+  setup: . $DATA/pods.sh
+  call: |
+    kubectl -n clients debug "$(client_pod)" --copy-to copied --container app -- sleep 600 &>/dev/null
+    call_from copied
+  expect: hello
+
+- name: pod-restored
+  only: kubernetes
+  from: outside
+  pace: once
+  setup: . $DATA/pods.sh; back_up_client
+  # The backup is one step old, so it also crosses into and out of the mesh.
+  call: |
+    kubectl create -f /run/backup.json &>/dev/null
+    call_from restored
+    back_up_client
+  expect: hello
+
+# Differences
+
+- name: fallback-to-second-server
+  call: or_failed psql -h $OUTSIDE,$OUTSIDE -p 5431,5432 -tAc "select 'row'"
+  expect: row
+  difference:
+    description: >-
+      The proxy accepts a connection before it connects to the destination, and closes it if that fails. A client with several
+      servers, such as `psql -h A,B`, therefore does not try the next one. This shows only during a failover.
+    output: failed
+    remedy: >-
+      Exclude the ports of servers outside the mesh, with `--exclude-outbound-ports` or the annotation
+      `traffic.kuma.io/exclude-outbound-ports`.
+    remedied: psql -h $OUTSIDE,$OUTSIDE -p 5433,5432 -tAc "select 'row'"
+
+- name: fallback-to-second-address
+  sample: true
+  call: or_failed http --resolve both:8080:$REFUSING,$OUTSIDE both:8080
+  expect: hello
+  difference:
+    description: For the same reason, a client does not try the next address of a host name.
+    output: failed
+    remedy: >-
+      Exclude those addresses, with `--exclude-outbound-networks` or the annotation `traffic.kuma.io/exclude-outbound-ips`.
+    remedied: http --resolve both:8080:$EXCLUDED,$OUTSIDE both:8080
+
+- name: client-address
+  sample: true
+  call: http web.$DOMAIN:8080/client | cut -d . -f 1
+  expect: '10'
+  difference:
+    description: The application sees its clients as `127.0.0.6`.
+    output: '127'
+    remedy: >-
+      Exclude a port that needs the address, with `--exclude-inbound-ports` or the annotation
+      `traffic.kuma.io/exclude-inbound-ports`. It then has no mTLS.
+    remedied: http $SERVER:9100/client | cut -d . -f 1
+
+- name: header-case
+  call: http --head web.$DOMAIN:8080 | grep -io content-type
+  expect: Content-Type
+  difference:
+    description: HTTP header names become lowercase, among [other changes](envoy-defaults.md#unchanged-defaults).
+    output: content-type
+    remedy: Declare the port's protocol as `tcp`.
+    remedied: http --head raw.$DOMAIN:8081 | grep -io content-type
+
+- name: undeclared-port
+  sample: true
+  call: or_failed http $SERVER:8083
+  expect: hello
+  difference:
+    description: Under strict mTLS, a port that no inbound or Service declares is closed.
+    output: failed
+    remedy: Declare the port, and call its service.
+    remedied: http raw.$DOMAIN:8081
+
+- name: caller-without-proxy
+  only: vm
+  from: outside
+  call: or_failed http $DOCKER:8080
+  expect: container
+  difference:
+    description: Strict mTLS rejects callers without a proxy, also on a container's published port.
+    output: failed
+    remedy: Give them a port that `--exclude-inbound-ports` lists.
+    remedied: http $DOCKER:9100
+
+- name: call-by-address
+  only: vm
+  call: or_failed http $SERVER:8080
+  expect: hello
+  difference:
+    description: A call to a host's own name or address is plaintext, which strict mTLS rejects.
+    output: failed
+    remedy: Call `SERVICE.mesh`.
+    remedied: http web.$DOMAIN:8080
+
+- name: immediate-half-close
+  only: vm
+  call: socat -t 20 - TCP:checksum.$DOMAIN:7000 </dev/null 2>/dev/null
+  expect: 4294967295 0
+  difference:
+    description: In `PERMISSIVE` mode, Envoy can drop a plaintext connection whose client closes its side before any response.
+    output: ''
+    remedy: List the port in `--exclude-inbound-ports` while it has such callers.
+    remedied: socat -t 20 - TCP:$SERVER:7002 </dev/null
+
+- name: udp-by-mesh-name
+  only: vm
+  setup: |
+    echo_udp() { echo hello >&3 && timeout $2 head -n 1 <&3; } 3<>/dev/udp/$1/7001
+  call: or_failed echo_udp web.$DOMAIN 5
+  expect: hello
+  difference:
+    description: Mesh names carry only TCP.
+    output: failed
+    remedy: Send UDP to the host's own name or address.
+    remedied: echo_udp $SERVER 20
+
+- name: connection-opened-inside
+  only: vm
+  setup: |
+    connect() { exec 3<>/dev/tcp/redis.$DOMAIN/6379; }
+    connect_once_inside() { if [[ $DOMAIN = mesh && ! $is_inside ]]; then is_inside=1; connect; fi; }
+    connect
+  call: connect_once_inside; ping_redis 2>/dev/null || { echo closed; connect; }
+  expect: +PONG
+  difference:
+    description: A connection through a proxy closes when that proxy stops, after its `--drain-time`.
+    output: closed
+    remedy: Have clients reconnect and retry, as for a restart of the server.
+    remedied: connect_once_inside; ping_redis 2>/dev/null || { connect; ping_redis; }
+
+- name: node-port
+  only: kubernetes
+  from: outside
+  call: or_failed http $NODE:30080
+  expect: hello
+  difference:
+    description: Strict mTLS rejects callers without a proxy, also through a node port or a load balancer.
+    output: failed
+    remedy: Give them a port that the annotation `traffic.kuma.io/exclude-inbound-ports` lists.
+    remedied: http $NODE:30091
+
+- name: service-load-balancer-address
+  only: kubernetes
+  call: or_failed http 192.0.2.81
+  expect: hello
+  difference:
+    description: A pod's call to the address of a Service's load balancer is plaintext, which strict mTLS rejects.
+    output: failed
+    remedy: Call the Service's name.
+    remedied: http exposed.$DOMAIN
+
+- name: service-external-ip
+  only: kubernetes
+  call: or_failed http 192.0.2.80
+  expect: hello
+  difference:
+    description: So is a call to one of a Service's `externalIPs`.
+    output: failed
+    remedy: Call the Service's name.
+    remedied: http exposed.$DOMAIN
+
+- name: pod-address
+  only: kubernetes
+  pace: once
+  call: or_failed http $(http web.$DOMAIN:8080/address):8080
+  expect: hello
+  difference:
+    description: So is a call to a pod's address, unless its Service is headless or the caller is a gateway.
+    output: failed
+    remedy: List the service in the caller's annotation `kuma.io/direct-access-services`.
+    remedied: http $(http raw.$DOMAIN:8081/address):8081
