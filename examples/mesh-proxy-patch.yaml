@@ -6,7 +6,7 @@ spec:
   targetRef: {kind: MeshService, name: web}
   default:
     appendModifications:
-    - cluster:
+    - virtualHost:
         operation: Patch
         match: {name: backend}
-        value: "perConnectionBufferLimitBytes: 65536"
+        value: "includeAttemptCountInResponse: true" # Adds the header x-envoy-attempt-count.

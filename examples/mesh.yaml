@@ -21,3 +21,10 @@ logging: # Used only by TrafficLog.
   - name: file
     type: file
     conf: {path: /tmp/access.log}
+tracing: # Used only by TrafficTrace.
+  defaultBackend: zipkin
+  backends:
+  - name: zipkin
+    type: zipkin
+    sampling: 100
+    conf: {url: 'http://zipkin.example.com:9411/api/v2/spans'}

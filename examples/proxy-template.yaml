@@ -7,7 +7,7 @@ selectors:
 conf:
   imports: [default-proxy]
   modifications:
-  - cluster:
+  - virtualHost:
       operation: patch
       match: {name: backend}
-      value: "perConnectionBufferLimitBytes: 65536"
+      value: "includeAttemptCountInResponse: true" # Adds the header x-envoy-attempt-count.

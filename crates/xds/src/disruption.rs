@@ -158,9 +158,11 @@ fn compare(worlds: [&World; 2], key: &Key, by_name: bool, findings: &mut Finding
     let proxy = Proxy::new(key.clone(), worlds[0].zone().into());
     let plan = if by_name { plan::plan_all_services } else { plan::plan };
     let [before, after] = worlds.map(|world| plan(world, &proxy));
-    let listeners: BTreeMap<_, _> = after.listeners.iter().map(|new| (new.address, new)).collect();
+    let identity = |listener: &plan::ListenerPlan| (listener.address, listener.is_internal);
+    let listeners: BTreeMap<_, _> =
+        after.listeners.iter().map(|new| (identity(new), new)).collect();
     for old in &before.listeners {
-        let cause = match listeners.get(&old.address) {
+        let cause = match listeners.get(&identity(old)) {
             Some(new) if ***new == **old => None,
             Some(new) => chains::close_reason(&envoy::listener(old).1, &envoy::listener(new).1),
             // A service that lost its instances keeps its host name for a while.

@@ -44,7 +44,7 @@ pub use index::ZoneIndex;
 pub use moves::ServiceMoves;
 pub use patch::PatchStatus;
 pub use plan::{InboundInspection, Inspection, OutboundInspection};
-pub use proxy::{HostPolicy, Identity, Impact, Problem, Proxy, ProxyKind};
+pub use proxy::{HostPolicy, Identity, Impact, ListenerRevision, Problem, Proxy, ProxyKind};
 pub use reduction::Reduction;
 pub use rejected::RejectedServices;
 pub use rules::rules;

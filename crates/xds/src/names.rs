@@ -93,6 +93,11 @@ pub(crate) fn listener(is_inbound: bool, (host, port): (IpAddr, u16)) -> String 
     format!("{}:{host}:{port}", if is_inbound { "inbound" } else { "outbound" })
 }
 
+/// Returns the name of the internal listener that inspects the connections redirected to `host`, and of its cluster.
+pub(crate) fn inspection(host: IpAddr) -> &'static str {
+    if host.is_ipv4() { "outbound:inspection:ipv4" } else { "outbound:inspection:ipv6" }
+}
+
 pub(crate) fn is_outbound_listener(name: &str) -> bool {
     name.starts_with("outbound:")
 }

@@ -36,12 +36,36 @@ pub struct Proxy {
     pub max_connections: Option<u32>,
     /// Whether Envoy's overload manager limits its inbound connections.
     pub limits_connections: bool,
+    pub revision: ListenerRevision,
     pub enforcement: Enforcement,
     pub patches: PatchStatus,
     pub rejected: RejectedServices,
     pub moves: ServiceMoves,
     pub host: HostPolicy,
     pub reduction: Option<Reduction>,
+}
+
+/// The form of a proxy's listeners. Changing it would close their connections, so an Envoy keeps the revision in its
+/// bootstrap when its zone is upgraded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ListenerRevision {
+    V1,
+    /// Adds internal listeners, hides timeouts from outlier detection, and samples traces regardless of request IDs.
+    V2,
+}
+
+impl ListenerRevision {
+    /// The node metadata key with the revision's number.
+    pub const KEY: &str = "higuma.listener-revision";
+    pub(crate) const LATEST_NUMBER: &str = "2";
+
+    /// Returns the latest known revision that is not after the number in the node metadata.
+    pub fn from_metadata(number: Option<&str>) -> Self {
+        match number.map(str::parse::<u32>) {
+            Some(Ok(2..)) => Self::V2,
+            _ => Self::V1,
+        }
+    }
 }
 
 /// What the operator of a proxy's host lets policies do there.
@@ -94,6 +118,7 @@ impl Proxy {
             node_address: None,
             max_connections: None,
             limits_connections: false,
+            revision: ListenerRevision::V2,
             enforcement: Enforcement::Handshake,
             patches: PatchStatus::default(),
             rejected: RejectedServices::default(),

@@ -11,7 +11,7 @@ use higuma_model::{
     Admission, Capabilities, Document, Key, Principal, QuotaExceeded, Rejection, RequestId,
     UniqueKeys, Violation, labels,
 };
-use higuma_xds::{HostPolicy, Proxy};
+use higuma_xds::{HostPolicy, ListenerRevision, Proxy};
 use tonic::Status;
 
 use crate::replica::connected::check_instance;
@@ -170,6 +170,7 @@ pub(super) fn describe(node: &Node, key: Key, zone: &Zone) -> Proxy {
     Proxy {
         host,
         enforcement: enforcement.unwrap_or(Enforcement::FirstByte),
+        revision: ListenerRevision::from_metadata(metadata_str(node, ListenerRevision::KEY)),
         limits_connections: metadata_str(node, LIMITS_CONNECTIONS_KEY) == Some("true"),
         bind_outbounds,
         metrics,

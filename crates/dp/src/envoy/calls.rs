@@ -45,7 +45,7 @@ pub(super) fn describe(line: &str) -> Option<String> {
              TrafficPermission allows it"
         ));
     }
-    if let Some(reason) = refusal(call.details) {
+    if let Some(reason) = refusal(&call) {
         return Some(format!("connection to {} was refused: {reason}", call.listener));
     }
     let reason = call.reason()?;
@@ -119,11 +119,14 @@ impl<'a> Call<'a> {
 }
 
 /// Explains why a transparent proxy closed a connection.
-fn refusal(details: &str) -> Option<&'static str> {
-    Some(match details {
+fn refusal(call: &Call<'_>) -> Option<&'static str> {
+    Some(match call.details {
         "not_reachable" => {
             "no reachable service has this address and port; check the port, the permissions and \
              reachableServices"
+        }
+        "passthrough_disabled" if call.cluster == "meshpassthrough" => {
+            "no MeshPassthrough allows it"
         }
         "passthrough_disabled" => "the Mesh sets networking.outbound.passthrough to false",
         "undeclared_port" => {

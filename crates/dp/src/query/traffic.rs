@@ -7,7 +7,7 @@ use higuma_api::insight::Rates;
 use higuma_api::query::{ClusterTraffic, MAX_TRAFFIC_BYTES, TRAFFIC_INTERVAL, encode};
 use tokio::time::Instant;
 
-pub(super) const TRAFFIC_PAGE: &str = "/stats?usedonly&filter=\\.(rate_limited|upstream_(rq_(completed|5xx|403|429)\
+pub(super) const TRAFFIC_PAGE: &str = "/stats?usedonly&filter=\\.(rate_limited|upstream_(rq_(completed|5xx|204|403|429|timeout|per_try_timeout)\
     |cx_(total|active|connect_fail|none_healthy)))$";
 pub(super) const HEALTH_PAGE: &str =
     "/stats?usedonly&filter=\\.(rate_limited|membership_(total|healthy|degraded))$";
@@ -17,6 +17,8 @@ pub(super) const HEALTH_PAGE: &str =
 struct Counters {
     requests: u64,
     failed_requests: u64,
+    no_content: u64,
+    timeouts: u64,
     connections: u64,
     failed_connections: u64,
     open: u64,
@@ -52,6 +54,8 @@ impl Sample {
                 ["upstream_rq_5xx" | "upstream_rq_403" | "upstream_rq_429"] => {
                     &mut counters.failed_requests
                 }
+                ["upstream_rq_204"] => &mut counters.no_content,
+                ["upstream_rq_timeout" | "upstream_rq_per_try_timeout"] => &mut counters.timeouts,
                 ["upstream_cx_total"] => &mut counters.connections,
                 ["upstream_cx_connect_fail" | "upstream_cx_none_healthy"] => {
                     &mut counters.failed_connections
@@ -82,6 +86,8 @@ impl Sample {
             let before = earlier.clusters.get(name).unwrap_or(&none);
             let delta = |value: fn(&Counters) -> u64| value(now).saturating_sub(value(before));
             let failed = delta(|it| it.failed_connections);
+            // A cluster counts a request that ends with a timeout as a 204, so that it ejects no instance.
+            let timed_out = delta(|it| it.timeouts).min(delta(|it| it.no_content));
             // The connections of an HTTP cluster are pooled, and say nothing about its use.
             let rates = match now.requests {
                 0 => Rates {
@@ -92,7 +98,7 @@ impl Sample {
                 },
                 _ => Rates {
                     requests: rate(delta(|it| it.requests)),
-                    errors: rate(delta(|it| it.failed_requests)),
+                    errors: rate(delta(|it| it.failed_requests) + timed_out),
                     ..Rates::default()
                 },
             };
@@ -169,6 +175,25 @@ impl Meter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn counts_timeouts_as_errors_unless_a_retry_succeeds() {
+        let start = Instant::now();
+        let errors = |stats: &[&str]| {
+            let page = format!(
+                "cluster.api.upstream_rq_completed: 9\ncluster.api.{}",
+                stats.join("\ncluster.api.")
+            );
+            Sample::parse(&page, start).since(&Sample::parse("", start))[0].rates.errors
+        };
+
+        assert_eq!(errors(&["upstream_rq_204: 5", "upstream_rq_timeout: 2"]), 2.0);
+        assert_eq!(errors(&["upstream_rq_204: 1", "upstream_rq_per_try_timeout: 4"]), 1.0);
+        assert_eq!(
+            errors(&["upstream_rq_504: 2", "upstream_rq_5xx: 2", "upstream_rq_timeout: 2"]),
+            2.0
+        );
+    }
 
     #[test]
     fn reports_new_traffic_at_once_and_idleness_once() {

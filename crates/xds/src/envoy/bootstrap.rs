@@ -8,7 +8,7 @@ use higuma_model::vip;
 use serde_json::{Map, Value as Json, json};
 
 use crate::names;
-use crate::proxy::ProxyKind;
+use crate::proxy::{ListenerRevision, ProxyKind};
 
 const CONNECT_TIMEOUT: &str = "1s";
 /// TCP keepalive detects a dead host after this time plus three intervals. HTTP/2 pings detect a
@@ -82,6 +82,10 @@ pub fn bootstrap(request: &BootstrapRequest) -> Json {
                 "grpcServices": [grpc_service(request)],
             },
         },
+        "bootstrapExtensions": [{
+            "name": "envoy.bootstrap.internal_listener",
+            "typedConfig": {"@type": "type.googleapis.com/envoy.extensions.bootstrap.internal_listener.v3.InternalListener"},
+        }],
         "staticResources": {"clusters": [ads_cluster(request)]},
         // Statistics are half of the memory of a service, and a proxy never calls most of its services.
         "deferredStatOptions": {"enableDeferredCreationStats": true},
@@ -118,9 +122,12 @@ fn metadata(request: &BootstrapRequest) -> Map<String, Json> {
         ProxyKind::Ingress => "ingress",
         ProxyKind::Egress => "egress",
     };
-    let proxy_type = [("dataplane.proxyType".to_owned(), json!(kind))];
+    let own = [
+        ("dataplane.proxyType".to_owned(), json!(kind)),
+        (ListenerRevision::KEY.to_owned(), json!(ListenerRevision::LATEST_NUMBER)),
+    ];
     let custom = request.metadata.iter().map(|(key, value)| (key.clone(), json!(value)));
-    custom.chain(proxy_type).collect()
+    custom.chain(own).collect()
 }
 
 fn grpc_service(request: &BootstrapRequest) -> Json {

@@ -21,7 +21,7 @@ use prost::Message as _;
 use super::message::{
     address, ads, boolean, duration, host_metadata, limit, pack, text_value, uint32, unless_default,
 };
-use super::{health, protocol, tls};
+use super::{health, internal, protocol, tls};
 use crate::config::{Encoded, NamedResource, References, digest};
 use crate::names;
 use crate::plan::{ClusterPlan, Discovery, HttpPool, Server};
@@ -90,9 +90,9 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
             transport_socket: Some(tls::plaintext()),
         });
     }
-    health::configure(&mut cluster, plan);
     set_balancer(&mut cluster, plan.balancer);
     set_discovery(&mut cluster, plan);
+    health::configure(&mut cluster, plan);
 
     let refs = References {
         has_health_check: plan.health_check.is_some(),
@@ -144,6 +144,12 @@ fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
         Discovery::OriginalDestination => {
             cluster.lb_policy = pb::cluster::LbPolicy::ClusterProvided.into();
             (DiscoveryType::OriginalDst, None)
+        }
+        Discovery::InternalListener => {
+            cluster.transport_socket = Some(internal::transport_socket());
+            // Socket options fail on an internal connection.
+            cluster.upstream_connection_options = None;
+            (DiscoveryType::Static, Some(vec![(0, internal::endpoint(&plan.name))]))
         }
         Discovery::Servers(servers) => {
             let is_http2 = plan.http.is_some_and(|pool| pool.is_http2);
@@ -301,6 +307,7 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
 
     let options = http::HttpProtocolOptions {
         common_http_protocol_options: Some(common),
+        outlier_detection: health::failed_responses(plan),
         upstream_protocol_options: Some(UpstreamProtocolOptions::ExplicitHttpConfig(
             ExplicitHttpConfig { protocol_config: Some(config) },
         )),

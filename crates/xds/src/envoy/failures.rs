@@ -57,10 +57,14 @@ pub(super) fn tcp_inbound() -> pb::AccessLog {
 pub(super) fn refused(reason: Refusal) -> pb::AccessLog {
     let (direction, details) = match reason {
         Refusal::NotReachable => ("out", "not_reachable"),
-        Refusal::PassthroughDisabled => ("out", "passthrough_disabled"),
+        Refusal::PassthroughDisabled | Refusal::NoPassthroughMatch => {
+            ("out", "passthrough_disabled")
+        }
         Refusal::UndeclaredPort => ("in", "undeclared_port"),
     };
-    stderr(direction, &["-", "-", details, "-", "-", "-", "-", "%DOWNSTREAM_LOCAL_ADDRESS%"])
+    // An earlier agent ignores this field, whereas it would drop a line with unknown details.
+    let cluster = if reason == Refusal::NoPassthroughMatch { "meshpassthrough" } else { "-" };
+    stderr(direction, &["-", "-", details, cluster, "-", "-", "-", "%DOWNSTREAM_LOCAL_ADDRESS%"])
 }
 
 /// Matches if a CEL expression is true.
@@ -90,6 +94,11 @@ pub(super) fn all_of(mut filters: Vec<pb::AccessLogFilter>) -> pb::AccessLogFilt
 /// Matches upstream connection failures.
 pub(super) fn connect_failure() -> pb::AccessLogFilter {
     flags(&["UF"])
+}
+
+/// Matches request timeouts and per-try timeouts.
+pub(super) fn timeout() -> pb::AccessLogFilter {
+    flags(&["UT"])
 }
 
 /// Matches any of the given response flags, or any flag if `names` is empty.

@@ -1,9 +1,12 @@
 //! Circuit breakers, outlier detection and health checks.
 
 use envoy_types::pb::envoy::config::cluster::v3 as pb;
+use envoy_types::pb::envoy::config::common::matcher::v3::{MatchPredicate, match_predicate};
 use envoy_types::pb::envoy::config::core::v3 as core;
 use envoy_types::pb::envoy::config::core::v3::health_check::{self as check, HealthChecker};
+use envoy_types::pb::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
 use envoy_types::pb::envoy::extensions::health_check::event_sinks::file::v3::HealthCheckEventFileSink;
+use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_options;
 use envoy_types::pb::envoy::r#type::v3::{CodecClientType, Int64Range};
 use higuma_policy::plan::{ConnectionLimits, HealthCheck, HealthProbe, OutlierDetection, Panic};
 use prost::Message as _;
@@ -15,15 +18,80 @@ use crate::plan::ClusterPlan;
 /// The value of `grpc.health.v1.HealthCheckResponse.status` for a healthy server.
 const SERVING: i32 = 1;
 
+/// Completes a cluster that already has its endpoints.
 pub(super) fn configure(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
     cluster.circuit_breakers = Some(circuit_breakers(plan.limits));
-    cluster.outlier_detection = plan.outliers.as_ref().map(outlier_detection);
+    cluster.outlier_detection = detectors(plan).as_ref().map(outlier_detection);
     cluster.common_lb_config = plan.panic.map(panic);
     if let Some(check) = &plan.health_check {
         cluster.health_checks = vec![health_check(check, plan)];
         // An instance that leaves must get no more traffic, although it still passes its checks.
         cluster.ignore_health_on_host_removal = true;
+        // Otherwise the cluster would replace its predecessor before any server has passed a check. An egress does
+        // not wait for names, because that would let one mesh's name server delay the others.
+        if plan.mesh.is_none() {
+            cluster.wait_for_warm_on_init = None;
+        }
+
+        match &check.probe {
+            HealthProbe::Tcp { .. } => {}
+            HealthProbe::Grpc { authority, .. } if !authority.is_empty() => {}
+            HealthProbe::Http { .. } | HealthProbe::Grpc { .. } => check_by_dns_name(cluster),
+        }
     }
+}
+
+/// Gives the checks of each server in a DNS cluster the host that its requests get.
+fn check_by_dns_name(cluster: &mut pb::Cluster) {
+    use pb::cluster::{ClusterDiscoveryType, DiscoveryType};
+    if cluster.cluster_discovery_type
+        != Some(ClusterDiscoveryType::Type(DiscoveryType::StrictDns.into()))
+    {
+        return;
+    }
+
+    let localities =
+        cluster.load_assignment.iter_mut().flat_map(|assignment| &mut assignment.endpoints);
+    for server in localities.flat_map(|locality| &mut locality.lb_endpoints) {
+        if let Some(HostIdentifier::Endpoint(endpoint)) = &mut server.host_identifier
+            && let Some(address) = &endpoint.address
+            && let Some(core::address::Address::SocketAddress(socket)) = &address.address
+        {
+            let name =
+                if endpoint.hostname.is_empty() { &socket.address } else { &endpoint.hostname };
+            endpoint.health_check_config.get_or_insert_default().hostname.clone_from(name);
+        }
+    }
+}
+
+/// Returns whether only failed connections must eject an instance.
+///
+/// Envoy's detector of local failures also counts timeouts, even [hidden](super::timeouts) ones. Such a cluster
+/// therefore uses the detector of all failures, and treats every response as a success.
+fn counts_only_connections(plan: &ClusterPlan) -> bool {
+    plan.hides_timeouts && plan.outliers == Some(OutlierDetection::CONNECTION_FAILURES)
+}
+
+fn detectors(plan: &ClusterPlan) -> Option<OutlierDetection> {
+    let mut detectors = plan.outliers?;
+    if counts_only_connections(plan) {
+        detectors.splits_errors = false;
+        detectors.total_failures = detectors.local_failures.take();
+    }
+    Some(detectors)
+}
+
+/// Returns which responses count as failures, or `None` for those with a 5xx status.
+pub(super) fn failed_responses(
+    plan: &ClusterPlan,
+) -> Option<http_protocol_options::OutlierDetection> {
+    if !counts_only_connections(plan) {
+        return None;
+    }
+
+    let any = MatchPredicate { rule: Some(match_predicate::Rule::AnyMatch(true)) };
+    let none = MatchPredicate { rule: Some(match_predicate::Rule::NotMatch(Box::new(any))) };
+    Some(http_protocol_options::OutlierDetection { error_matcher: Some(none) })
 }
 
 /// By default Envoy allows 1,024 connections, requests and pending requests per cluster, and 3 retries.
@@ -106,8 +174,8 @@ fn health_check(plan: &HealthCheck, cluster: &ClusterPlan) -> core::HealthCheck 
 
 fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
     // The default is the cluster's name, which is not always a valid host.
-    let host =
-        cluster.stat_name.replace(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c), "_");
+    let name = cluster.called_as.as_ref().unwrap_or(&cluster.stat_name);
+    let host = name.replace(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c), "_");
 
     // Another proxy accepts both versions. With HTTP/2, it could answer with gigabytes of compressed headers.
     let is_http2 = cluster.http.is_some_and(|pool| pool.is_http2);

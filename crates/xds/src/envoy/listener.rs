@@ -18,13 +18,15 @@ use super::cluster::SHARED_BUFFER_BYTES;
 use super::message::{self, address, duration, pack, seconds, text_value, uint32};
 use super::permitted::Permitted;
 use super::{
-    access_log, failures, filter, http, limits, matcher, passthrough, protocol, rbac, route, tls,
+    access_log, failures, filter, http, limits, matcher, passthrough, protocol, rbac, route,
+    timeouts, tls, tracing,
 };
 use crate::config::{Encoded, NamedResource, References, ResourceType, digest};
 use crate::names::{self, ZonalSni};
 use crate::plan::{
     Authorization, Direction, EgressChain, Handler, HttpPlan, ListenerPlan, log_size,
 };
+use crate::proxy::ListenerRevision;
 use crate::world::Fallback;
 
 /// A client that sends nothing for this long is treated as plaintext. Proxies start the handshake
@@ -60,6 +62,12 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
                 let mut manager = http::manager(conf, plan.direction, mtls);
                 if plan.is_monitoring {
                     http::limit_to_scrapes(&mut manager);
+                }
+                if plan.revision >= ListenerRevision::V2 {
+                    if plan.direction == Direction::Outbound {
+                        timeouts::hide_from_outlier_detection(&mut manager);
+                    }
+                    tracing::ignore_client_request_id(&mut manager);
                 }
                 http_filters(conf, manager, plan.mtls.as_ref().filter(|_| mtls))
             });

@@ -16,16 +16,19 @@ mod filter;
 mod handshake;
 mod health;
 mod http;
+mod internal;
 mod limits;
 mod listener;
 mod matcher;
 mod message;
+mod mutation;
 mod passthrough;
 mod permitted;
 mod protocol;
 mod rbac;
 mod retries;
 mod route;
+mod timeouts;
 mod tls;
 mod tracing;
 
@@ -35,6 +38,7 @@ pub use bootstrap::{BootstrapRequest, bootstrap};
 pub(crate) use cluster::{finish_cluster, have_different_servers};
 pub(crate) use listener::egress_chain_size;
 pub(crate) use message::pack;
+pub(crate) use timeouts::yield_to_patched_replies;
 
 use std::sync::Arc;
 

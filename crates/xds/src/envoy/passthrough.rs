@@ -8,6 +8,7 @@ use envoy_types::pb::envoy::config::core::v3::CidrRange;
 use envoy_types::pb::envoy::config::listener::v3 as pb;
 use envoy_types::pb::envoy::config::route::v3 as route;
 use envoy_types::pb::envoy::extensions::filters::listener::http_inspector::v3::HttpInspector;
+use envoy_types::pb::envoy::extensions::filters::listener::original_dst::v3::OriginalDst;
 use envoy_types::pb::envoy::extensions::matching::common_inputs::network::v3 as input;
 use envoy_types::pb::envoy::extensions::matching::input_matchers::ip::v3::Ip;
 use envoy_types::pb::envoy::r#type::v3::Int32Range;
@@ -24,12 +25,14 @@ use higuma_policy::plan::{Host, Limit, PassthroughMatch, PassthroughProtocol};
 use super::listener::tls_inspector;
 use super::matcher::{first_of, is, predicate, select};
 use super::message::{boolean, cidr, inline_text, pack, seconds};
-use super::{failures, filter, http};
+use super::{failures, filter, http, internal};
 use crate::names;
 use crate::plan::{Direction, ListenerPlan, Refusal, Unmatched};
 
 /// A client that waits for its server's greeting is delayed by this on an inspected port.
 const INSPECTION_TIMEOUT_SECS: i64 = 1;
+/// An internal listener refuses such a client anyway, so it can wait longer for a slow one.
+const INTERNAL_INSPECTION_TIMEOUT_SECS: i64 = 5;
 /// Never inspected for a match without a port: FTP, SSH, SMTP, POP3, IMAP, MySQL and NATS.
 const SERVER_FIRST_PORTS: [u16; 8] = [21, 22, 25, 110, 143, 587, 3306, 4222];
 
@@ -43,6 +46,10 @@ pub(super) fn listener(
     unmatched: &Unmatched,
 ) -> pb::Listener {
     let mut chains = vec![tcp_chain(&unmatched.others)];
+    if unmatched.others.as_deref() == Ok(names::inspection(plan.address.0)) {
+        chains[0].filters.insert(0, internal::save_destination());
+    }
+
     let mut chain_names = BTreeSet::from([chains[0].name.clone()]);
     let mut matchers = Vec::new();
     let mut add = |mut conditions: Vec<Predicate>, chain: pb::FilterChain| {
@@ -80,7 +87,14 @@ pub(super) fn listener(
     let matcher_type = (!matchers.is_empty()).then(|| first_of(matchers));
     (listener.filter_chains, listener.filter_chain_matcher) =
         (chains, Some(Matcher { matcher_type, on_no_match }));
-    listener.use_original_dst = boolean(true);
+
+    if plan.is_internal {
+        listener.address = None;
+        listener.listener_specifier =
+            Some(pb::listener::ListenerSpecifier::InternalListener(Default::default()));
+    } else {
+        listener.use_original_dst = boolean(true);
+    }
     add_inspectors(&mut listener, plan, &unmatched.allowed);
     listener
 }
@@ -186,8 +200,34 @@ fn http_chain(port: Option<u16>, allowed: &[Allowed]) -> pb::FilterChain {
     pb::FilterChain { name, filters: vec![http::fixed(routes)], ..Default::default() }
 }
 
-/// Inspects only the ports that need it, because the inspectors also see the traffic to services.
+/// Adds the listener filters that find the protocol and the server name, if a match needs them.
 fn add_inspectors(listener: &mut pb::Listener, plan: &ListenerPlan, allowed: &[Allowed]) {
+    if !allowed.iter().any(|(entry, _)| Unmatched::needs_inspection(entry)) {
+        return;
+    }
+
+    let filter = |name: &str, config| pb::ListenerFilter {
+        name: format!("envoy.filters.listener.{name}"),
+        config_type: Some(pb::listener_filter::ConfigType::TypedConfig(config)),
+        filter_disabled: None,
+    };
+    // `use_original_dst` adds this filter only after the others, which would see the redirect port.
+    listener.listener_filters = vec![filter("original_dst", pack(OriginalDst::default()))];
+    for mut inspector in [tls_inspector(plan), filter("http_inspector", pack(HttpInspector {}))] {
+        if !plan.is_internal {
+            inspector.filter_disabled = Some(uninspected_ports(allowed));
+        }
+        listener.listener_filters.push(inspector);
+    }
+
+    let timeout =
+        if plan.is_internal { INTERNAL_INSPECTION_TIMEOUT_SECS } else { INSPECTION_TIMEOUT_SECS };
+    listener.listener_filters_timeout = seconds(timeout);
+    listener.continue_on_listener_filters_timeout = true;
+}
+
+/// Matches the ports that need no inspection. Without an internal listener, inspectors also see the traffic to services.
+fn uninspected_ports(allowed: &[Allowed]) -> pb::ListenerFilterChainMatchPredicate {
     use pb::listener_filter_chain_match_predicate::{MatchSet, Rule};
     let rule = |rule| pb::ListenerFilterChainMatchPredicate { rule: Some(rule) };
     let any_of = |ports: Vec<u16>| {
@@ -200,27 +240,15 @@ fn add_inspectors(listener: &mut pb::Listener, plan: &ListenerPlan, allowed: &[A
         // A set needs two rules, and no connection has port 0.
         rule(Rule::OrMatch(MatchSet { rules: ports.into_iter().chain([0]).map(port).collect() }))
     };
-    let is_opaque = |entry: &&PassthroughMatch| {
-        matches!(entry.protocol, PassthroughProtocol::Tcp | PassthroughProtocol::Mysql)
-    };
-    let (opaque, inspected): (Vec<_>, Vec<_>) =
-        allowed.iter().map(|(entry, _)| entry).partition(is_opaque);
+
+    let entries = allowed.iter().map(|(entry, _)| entry);
+    let (inspected, opaque): (Vec<_>, Vec<_>) =
+        entries.partition(|entry| Unmatched::needs_inspection(entry));
     let ports: Vec<_> = inspected.iter().filter_map(|entry| entry.port).collect();
-    let filter_disabled = Some(match ports.len() {
-        _ if inspected.is_empty() => return,
-        count if count == inspected.len() => rule(Rule::NotMatch(Box::new(any_of(ports)))),
-        _ => {
-            let skipped = opaque.iter().filter_map(|entry| entry.port).chain(SERVER_FIRST_PORTS);
-            any_of(skipped.filter(|port| !ports.contains(port)).chain([0]).collect())
-        }
-    });
-    let http = pb::ListenerFilter {
-        name: "envoy.filters.listener.http_inspector".to_owned(),
-        config_type: Some(pb::listener_filter::ConfigType::TypedConfig(pack(HttpInspector {}))),
-        filter_disabled: filter_disabled.clone(),
-    };
-    listener.listener_filters =
-        vec![pb::ListenerFilter { filter_disabled, ..tls_inspector(plan) }, http];
-    listener.listener_filters_timeout = seconds(INSPECTION_TIMEOUT_SECS);
-    listener.continue_on_listener_filters_timeout = true;
+    if ports.len() == inspected.len() {
+        return rule(Rule::NotMatch(Box::new(any_of(ports))));
+    }
+
+    let skipped = opaque.iter().filter_map(|entry| entry.port).chain(SERVER_FIRST_PORTS);
+    any_of(skipped.filter(|port| !ports.contains(port)).chain([0]).collect())
 }

@@ -22,7 +22,7 @@ use super::message::{
     uint32, unless_default,
 };
 use super::rbac::{self, RbacRules};
-use super::{limits, retries};
+use super::{limits, retries, tracing};
 use crate::config::{Encoded, NamedResource, References, digest};
 use crate::names;
 use crate::plan::RouteTable;
@@ -58,10 +58,12 @@ pub(super) fn encode(plan: &RouteTable) -> NamedResource {
 
 /// Encodes the virtual host field by field, because it and its routes may configure several filters.
 fn virtual_host(plan: &RouteTable) -> Vec<u8> {
-    let all = plan
-        .routes
-        .iter()
-        .flat_map(|plan| routes(plan).into_iter().map(move |route| (route, plan)));
+    let all = plan.routes.iter().flat_map(|plan| {
+        routes(plan)
+            .into_iter()
+            .flat_map(tracing::match_client_request_id)
+            .map(move |route| (route, plan))
+    });
     let (mut routes, plans): (Vec<_>, Vec<_>) = all.unzip();
     for route in routes.iter_mut().filter(|_| plan.rewrites_host) {
         if let Some(pb::route::Action::Route(action)) = &mut route.action {

@@ -1,15 +1,59 @@
 //! Tracing, and the connections to OpenTelemetry collectors.
 
 use envoy_types::pb::envoy::config::core::v3 as core;
+use envoy_types::pb::envoy::config::route::v3::Route;
 use envoy_types::pb::envoy::config::trace::v3 as pb;
+use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::http_connection_manager as hcm;
 use envoy_types::pb::envoy::r#type::tracing::v3::{CustomTag, custom_tag};
-use higuma_policy::plan::{Collector, CollectorProtocol, SpanTag, Tracer, Tracing};
+use higuma_policy::plan::{
+    Collector, CollectorProtocol, HeaderMatch, SpanTag, Tracer, Tracing, ValueMatch,
+};
 
-use super::message::{boolean, pack, percent, seconds};
+use super::message::{boolean, header_matcher, pack, percent, seconds};
+use super::mutation;
 use crate::names;
 
 const EXPORT_TIMEOUT_SECS: i64 = 10;
+const REQUEST_ID: &str = "x-request-id";
+/// Holds the client's request ID while Envoy samples and routes the request.
+const SAVED_REQUEST_ID: &str = "x-higuma-request-id";
+
+/// Makes a connection manager that traces sample by a request ID of its own, and then restore the client's.
+///
+/// Envoy takes its random number from the ID, and never samples one that does not start with eight hex digits. Turning
+/// off `use_request_id_for_trace_sampling` would sample every request.
+pub(super) fn ignore_client_request_id(manager: &mut HttpConnectionManager) {
+    if manager.tracing.is_none() {
+        return;
+    }
+
+    let save = mutation::rename(REQUEST_ID, SAVED_REQUEST_ID);
+    manager.early_header_mutation_extensions.push(mutation::early(save));
+
+    let restore = mutation::rename(SAVED_REQUEST_ID, REQUEST_ID);
+    manager.http_filters.insert(0, mutation::filter("higuma.request_id", restore));
+}
+
+/// Splits a route that matches the request ID in two, of which one matches the [saved](ignore_client_request_id) ID.
+pub(super) fn match_client_request_id(mut route: Route) -> Vec<Route> {
+    let is_id = |name: &str| name.eq_ignore_ascii_case(REQUEST_ID);
+    if !route.r#match.iter().flat_map(|matches| &matches.headers).any(|header| is_id(&header.name))
+    {
+        return vec![route];
+    }
+
+    let saved_id = |value| header_matcher(&HeaderMatch::new(SAVED_REQUEST_ID, value));
+    let mut traced = route.clone();
+    let headers = &mut traced.r#match.get_or_insert_default().headers;
+    for header in headers.iter_mut().filter(|header| is_id(&header.name)) {
+        header.name = SAVED_REQUEST_ID.to_owned();
+    }
+    headers.push(saved_id(ValueMatch::Present));
+
+    route.r#match.get_or_insert_default().headers.push(saved_id(ValueMatch::Absent));
+    vec![traced, route]
+}
 
 pub(super) fn config(plan: &Tracing, service: &str) -> hcm::Tracing {
     let [overall_sampling, client_sampling, random_sampling] = plan.sampling.map(percent);

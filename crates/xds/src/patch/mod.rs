@@ -22,7 +22,7 @@ use order::PatchOrder;
 pub use status::PatchStatus;
 
 use crate::config::{Config, Encoded, References, ResourceType, digest};
-use crate::envoy::chains;
+use crate::envoy::{self, chains};
 use crate::plan::{Direction, Discovery, Handler, ListenerPlan, ProxyPlan, policy_key};
 use crate::proxy::{Problem, Proxy};
 use crate::world::World;
@@ -131,9 +131,15 @@ fn run_one(
     let Any { type_url, value } = current.any();
     let before = envoy_json::decode(&type_url, &value)?;
 
-    let Some(after) = edit::apply(patch, before.clone(), budget)? else { return Ok(None) };
+    let Some(mut after) = edit::apply(patch, before.clone(), budget)? else { return Ok(None) };
     if after == before {
         return Ok(Some(current.clone()));
+    }
+
+    if resource_type(patch) == ResourceType::Listener {
+        // A patch can spell a field in two ways, of which decoding leaves one.
+        after = envoy_json::decode(&type_url, &envoy_json::encode(&type_url, &after)?)?;
+        envoy::yield_to_patched_replies(&mut after);
     }
 
     let value = envoy_json::encode(&type_url, &after)?;
@@ -191,7 +197,9 @@ fn subjects(plan: &ProxyPlan) -> HashMap<(ResourceType, Arc<str>), Subject<'_>> 
             Discovery::OriginalDestination if cluster.name.starts_with("direct_access") => {
                 ("direct-access", Vec::new())
             }
-            Discovery::OriginalDestination => ("transparent", Vec::new()),
+            Discovery::OriginalDestination | Discovery::InternalListener => {
+                ("transparent", Vec::new())
+            }
             Discovery::Static((_, port)) if cluster.stat_name.starts_with("localhost_") => {
                 ("inbound", vec![format!("localhost:{port}"), cluster.stat_name.clone()])
             }

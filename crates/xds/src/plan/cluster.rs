@@ -49,6 +49,10 @@ pub(crate) struct ClusterPlan {
     pub(crate) limits: ConnectionLimits,
     pub(crate) outliers: Option<OutlierDetection>,
     pub(crate) health_check: Option<Arc<HealthCheck>>,
+    /// The host name that callers use, if it is known. Health checks of an IP address send it.
+    pub(crate) called_as: Option<String>,
+    /// Whether its listeners report timeouts to outlier detection as successful responses.
+    pub(crate) hides_timeouts: bool,
     pub(crate) panic: Option<Panic>,
     /// Whether the peers are proxies, whose loss must be noticed within seconds.
     pub(crate) probes_peers: bool,
@@ -65,6 +69,8 @@ pub(crate) enum Discovery {
     Servers(Vec<Server>),
     /// The address that a redirected connection was made to.
     OriginalDestination,
+    /// The internal listener with the cluster's name.
+    InternalListener,
 }
 
 /// The HTTP connections of a cluster.
@@ -144,6 +150,8 @@ impl ClusterPlan {
             limits: settings.limits,
             outliers: settings.outliers,
             health_check: settings.health_check.clone(),
+            called_as: None,
+            hides_timeouts: false,
             panic: settings.panic.or_else(|| settings.outliers.map(|_| Panic::LAST_RESORT)),
         }
     }

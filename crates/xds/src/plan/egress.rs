@@ -661,13 +661,7 @@ impl Egress<'_> {
             stat_name: names::stat(&format!("{mesh_name}_{}", names::short(&service.name))),
             mesh: Some(mesh_name.clone()),
             balancer: settings.balancer.unwrap_or_default(),
-            ..ClusterPlan::external(
-                &name,
-                &servers,
-                (&settings, &service.settings),
-                self.proxy,
-                report,
-            )
+            ..ClusterPlan::external(&name, &servers, &settings, service, self.proxy, report)
         };
         let cluster_bytes = external_bytes(&cluster, first.access.get(mesh));
         if !self.charge(mesh_name, &first.key, cluster_bytes)

@@ -12,8 +12,8 @@ use higuma_policy::{Destination, Protocol};
 use super::cluster::MirrorLimits;
 use super::{ClusterPlan, Discovery, HttpPool, Sidecar, UnmeshedAccess, UpstreamTls};
 use crate::names;
-use crate::proxy::{HostPolicy, Problem, Proxy};
-use crate::world::{External, MeshSettings, ServiceFacts};
+use crate::proxy::{HostPolicy, ListenerRevision, Problem, Proxy};
+use crate::world::{External, Service, ServiceFacts};
 
 /// Request headers that describe the mesh, and must not leave it.
 pub(crate) const PRIVATE_HEADERS: &[&str] =
@@ -78,10 +78,12 @@ impl ClusterPlan {
     pub(super) fn external(
         name: &Arc<str>,
         externals: &[&Arc<External>],
-        (settings, mesh): (&ClusterSettings, &MeshSettings),
+        settings: &ClusterSettings,
+        service: &Service,
         proxy: &Proxy,
         mut report: impl FnMut(Problem),
     ) -> Self {
+        let mesh = &service.settings;
         let mut servers = Vec::new();
         for external in externals {
             for problem in &external.unusable_secrets {
@@ -113,7 +115,15 @@ impl ClusterPlan {
         let is_default =
             |pool: &&mut HttpPool| pool.max_duration == ClusterSettings::OUTBOUND.max_duration;
         http.iter_mut().filter(is_default).for_each(|pool| pool.max_duration = Limit::Never);
-        Self { http, locality: None, ..Self::new(name, Discovery::Servers(servers), settings) }
+
+        let port = service.facts.port.as_ref();
+        let called_as = port.map(|port| format!("{}.extsvc.mesh.local", port.meta.display_name()));
+        Self {
+            http,
+            called_as,
+            locality: None,
+            ..Self::new(name, Discovery::Servers(servers), settings)
+        }
     }
 
     pub(super) fn protocol(&self) -> Protocol {
@@ -185,13 +195,7 @@ impl Sidecar<'_> {
             servers.retain(|_| is_permitted);
             used.servers.extend(servers.iter().map(|server| fnv1a(server.key.to_string().bytes())));
             let report = |problem| used.problems.push(problem);
-            ClusterPlan::external(
-                &name,
-                &servers,
-                (settings, &service.settings),
-                self.proxy,
-                report,
-            )
+            ClusterPlan::external(&name, &servers, settings, service, self.proxy, report)
         } else {
             let mut services =
                 Vec::from_iter(facts.into_iter().flat_map(|it| it.identities.iter().cloned()));
@@ -222,6 +226,7 @@ impl Sidecar<'_> {
                 cluster.include_unmeshed(facts.protocol);
             }
         }
+        cluster.hides_timeouts = self.proxy.revision >= ListenerRevision::V2;
         if let Some(port) = facts.and_then(|facts| facts.port.as_ref()) {
             cluster.stat_name = names::port_stat(&self.mesh_name, port);
         }

@@ -19,6 +19,7 @@ mod kubernetes;
 mod logs;
 mod metrics;
 mod outbound;
+mod passthrough;
 mod resources;
 mod trace;
 mod transparent;

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::cache::Shared;
 use crate::names;
-use crate::proxy::Problem;
+use crate::proxy::{ListenerRevision, Problem};
 use crate::world::{MeshWorld, Service, ServiceFacts, VipClaim, lookup_key};
 
 /// Port of every VIP listener, regardless of the instances' ports.
@@ -60,6 +60,7 @@ pub(crate) struct Discarded {
 /// Everything that an [`Outbound`] was computed from, besides its destination and its header.
 #[derive(Debug)]
 struct Inputs {
+    revision: ListenerRevision,
     mesh: Arc<str>,
     context: Arc<MeshContext>,
     /// Whether it sends mTLS, and whether it uses an egress.
@@ -536,6 +537,7 @@ impl Sidecar<'_> {
                 &self.mesh.context,
                 (self.mesh.mtls.sends_tls, self.mesh.uses_egress()),
             )
+            && inputs.revision == self.proxy.revision
             && inputs.tls == self.whole.settings.tls
             && inputs.selection == *selection
             && self.has_same_use(&inputs.external)
@@ -627,6 +629,7 @@ impl Sidecar<'_> {
         recorder.record(&destination.service);
         let services = recorder.services.take().into_iter();
         let inputs = Inputs {
+            revision: self.proxy.revision,
             mesh: self.mesh_name.clone(),
             context: self.mesh.context.clone(),
             mode: (self.mesh.mtls.sends_tls, self.mesh.uses_egress()),

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use higuma_api::enforcement::Enforcement;
 use higuma_policy::plan::{
-    Access, AccessLog, Client, ConnectionSettings, HeaderUpdate, PassthroughMatch, Rate,
-    RequestLimit, RoutePlan, TlsParams, Tracing,
+    Access, AccessLog, Client, ConnectionSettings, HeaderUpdate, PassthroughMatch,
+    PassthroughProtocol, Rate, RequestLimit, RoutePlan, TlsParams, Tracing,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::cache::Shared;
 use crate::names;
-use crate::proxy::Proxy;
+use crate::proxy::{ListenerRevision, Proxy};
 use crate::world::{Fallback, MeshWorld};
 
 /// An IP address and a port.
@@ -41,6 +41,9 @@ pub(crate) struct ListenerPlan {
     pub(crate) is_monitoring: bool,
     /// Whether it only gets connections from a [`Handler::Redirected`], and binds no port.
     pub(crate) is_virtual: bool,
+    /// Whether it is the internal listener behind the [`Handler::Redirected`] at the same address.
+    pub(crate) is_internal: bool,
+    pub(crate) revision: ListenerRevision,
     /// See [`Proxy::limits_connections`].
     pub(crate) limits_connections: bool,
     /// Whether a producer policy has set its timeouts.
@@ -85,6 +88,8 @@ impl ListenerPlan {
             connection_limit: None,
             is_monitoring: false,
             is_virtual: false,
+            is_internal: false,
+            revision: proxy.revision,
             limits_connections: proxy.limits_connections,
             has_producer_timeouts: false,
             external_servers: Vec::new(),
@@ -94,6 +99,9 @@ impl ListenerPlan {
     }
 
     pub(crate) fn name(&self) -> String {
+        if self.is_internal {
+            return names::inspection(self.address.0).to_owned();
+        }
         names::listener(self.direction == Direction::Inbound, self.address)
     }
 }
@@ -208,12 +216,21 @@ pub(crate) struct Unmatched {
     pub(crate) others: Result<Arc<str>, Refusal>,
 }
 
+impl Unmatched {
+    /// Returns whether a match depends on the first bytes that the client sends.
+    pub(crate) fn needs_inspection(entry: &PassthroughMatch) -> bool {
+        !matches!(entry.protocol, PassthroughProtocol::Tcp | PassthroughProtocol::Mysql)
+    }
+}
+
 /// The reason a redirected connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Refusal {
     /// The destination is a VIP or a cluster IP without a listener.
     NotReachable,
     PassthroughDisabled,
+    /// A MeshPassthrough selects the proxy, and has no match for the destination.
+    NoPassthroughMatch,
     /// The mesh requires mTLS, and no inbound has the destination's address and port.
     UndeclaredPort,
 }

@@ -96,6 +96,9 @@ impl<'a> Sidecar<'a> {
                 (Direction::Inbound, Ok(Some(TransparentProxying::source_for(address.0))))
             }
             Redirect::Outbound if allows_passthrough => (Direction::Outbound, Ok(None)),
+            Redirect::Outbound if whole.settings.passthrough.is_some() => {
+                (Direction::Outbound, Err(Refusal::NoPassthroughMatch))
+            }
             Redirect::Outbound => (Direction::Outbound, Err(Refusal::PassthroughDisabled)),
         };
         let passthrough = passthrough.map(|source: Option<IpAddr>| {
@@ -117,7 +120,8 @@ impl<'a> Sidecar<'a> {
             direction == Direction::Outbound && (passthrough.is_ok() || !allowed.is_empty());
         let closed =
             if is_open { self.mesh.closed_ips_for(&self.proxy.key) } else { Arc::default() };
-        let handler = Handler::Redirected(Unmatched { closed, allowed, others: passthrough });
+        let unmatched = Unmatched { closed, allowed, others: passthrough };
+        let handler = Handler::Redirected(self.defer_inspection(address, unmatched));
         let listener = ListenerPlan::new(self.proxy, direction, address, handler);
         self.plan.listeners.push(self.world.cache().listeners.intern(&listener));
     }

@@ -18,16 +18,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
@@ -73,6 +72,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -192,16 +195,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
@@ -247,6 +249,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -271,16 +277,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
@@ -326,6 +331,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -350,16 +359,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
@@ -405,6 +413,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -996,6 +1008,17 @@ listeners:
             streamResetBurst: "100000"
             streamResetRate: "100000"
           httpFilters:
+          - name: higuma.timeouts
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                requestMutations:
+                - append:
+                    appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+                    header:
+                      key: x-envoy-upstream-rq-timeout-alt-response
+                      value: "true"
           - name: envoy.filters.http.router
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
@@ -1007,6 +1030,15 @@ listeners:
             ignoreHttp11Upgrade:
             - safeRegex:
                 regex: (?i)tls/.*|[^stw].*
+          localReplyConfig:
+            mappers:
+            - body:
+                inlineString: upstream request timeout
+              filter:
+                responseFlagFilter:
+                  flags:
+                  - UT
+              statusCode: 504
           maxRequestHeadersKb: 1024
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
@@ -1109,6 +1141,17 @@ listeners:
             streamResetBurst: "100000"
             streamResetRate: "100000"
           httpFilters:
+          - name: higuma.timeouts
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                requestMutations:
+                - append:
+                    appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+                    header:
+                      key: x-envoy-upstream-rq-timeout-alt-response
+                      value: "true"
           - name: envoy.filters.http.router
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
@@ -1120,6 +1163,15 @@ listeners:
             ignoreHttp11Upgrade:
             - safeRegex:
                 regex: (?i)tls/.*|[^stw].*
+          localReplyConfig:
+            mappers:
+            - body:
+                inlineString: upstream request timeout
+              filter:
+                responseFlagFilter:
+                  flags:
+                  - UT
+              statusCode: 504
           maxRequestHeadersKb: 1024
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
@@ -1197,6 +1249,17 @@ listeners:
             streamResetBurst: "100000"
             streamResetRate: "100000"
           httpFilters:
+          - name: higuma.timeouts
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                requestMutations:
+                - append:
+                    appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+                    header:
+                      key: x-envoy-upstream-rq-timeout-alt-response
+                      value: "true"
           - name: envoy.filters.http.router
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
@@ -1208,6 +1271,15 @@ listeners:
             ignoreHttp11Upgrade:
             - safeRegex:
                 regex: (?i)tls/.*|[^stw].*
+          localReplyConfig:
+            mappers:
+            - body:
+                inlineString: upstream request timeout
+              filter:
+                responseFlagFilter:
+                  flags:
+                  - UT
+              statusCode: 504
           maxRequestHeadersKb: 1024
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header

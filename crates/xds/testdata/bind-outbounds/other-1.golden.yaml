@@ -18,16 +18,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     type: EDS
     typedExtensionProtocolOptions:
@@ -48,6 +47,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1

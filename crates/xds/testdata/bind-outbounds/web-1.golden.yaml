@@ -18,16 +18,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
@@ -73,6 +72,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -97,16 +100,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
@@ -152,6 +154,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -177,16 +183,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
@@ -232,6 +237,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -291,16 +300,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
@@ -346,6 +354,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -370,16 +382,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
@@ -425,6 +436,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -739,6 +754,17 @@ listeners:
             streamResetBurst: "100000"
             streamResetRate: "100000"
           httpFilters:
+          - name: higuma.timeouts
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                requestMutations:
+                - append:
+                    appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+                    header:
+                      key: x-envoy-upstream-rq-timeout-alt-response
+                      value: "true"
           - name: envoy.filters.http.router
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
@@ -750,6 +776,15 @@ listeners:
             ignoreHttp11Upgrade:
             - safeRegex:
                 regex: (?i)tls/.*|[^stw].*
+          localReplyConfig:
+            mappers:
+            - body:
+                inlineString: upstream request timeout
+              filter:
+                responseFlagFilter:
+                  flags:
+                  - UT
+              statusCode: 504
           maxRequestHeadersKb: 1024
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
@@ -827,6 +862,17 @@ listeners:
             streamResetBurst: "100000"
             streamResetRate: "100000"
           httpFilters:
+          - name: higuma.timeouts
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                requestMutations:
+                - append:
+                    appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+                    header:
+                      key: x-envoy-upstream-rq-timeout-alt-response
+                      value: "true"
           - name: envoy.filters.http.router
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
@@ -838,6 +884,15 @@ listeners:
             ignoreHttp11Upgrade:
             - safeRegex:
                 regex: (?i)tls/.*|[^stw].*
+          localReplyConfig:
+            mappers:
+            - body:
+                inlineString: upstream request timeout
+              filter:
+                responseFlagFilter:
+                  flags:
+                  - UT
+              statusCode: 504
           maxRequestHeadersKb: 1024
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
@@ -915,6 +970,17 @@ listeners:
             streamResetBurst: "100000"
             streamResetRate: "100000"
           httpFilters:
+          - name: higuma.timeouts
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                requestMutations:
+                - append:
+                    appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+                    header:
+                      key: x-envoy-upstream-rq-timeout-alt-response
+                      value: "true"
           - name: envoy.filters.http.router
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
@@ -926,6 +992,15 @@ listeners:
             ignoreHttp11Upgrade:
             - safeRegex:
                 regex: (?i)tls/.*|[^stw].*
+          localReplyConfig:
+            mappers:
+            - body:
+                inlineString: upstream request timeout
+              filter:
+                responseFlagFilter:
+                  flags:
+                  - UT
+              statusCode: 504
           maxRequestHeadersKb: 1024
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
@@ -1003,6 +1078,17 @@ listeners:
             streamResetBurst: "100000"
             streamResetRate: "100000"
           httpFilters:
+          - name: higuma.timeouts
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                requestMutations:
+                - append:
+                    appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+                    header:
+                      key: x-envoy-upstream-rq-timeout-alt-response
+                      value: "true"
           - name: envoy.filters.http.router
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
@@ -1014,6 +1100,15 @@ listeners:
             ignoreHttp11Upgrade:
             - safeRegex:
                 regex: (?i)tls/.*|[^stw].*
+          localReplyConfig:
+            mappers:
+            - body:
+                inlineString: upstream request timeout
+              filter:
+                responseFlagFilter:
+                  flags:
+                  - UT
+              statusCode: 504
           maxRequestHeadersKb: 1024
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
@@ -1091,6 +1186,17 @@ listeners:
             streamResetBurst: "100000"
             streamResetRate: "100000"
           httpFilters:
+          - name: higuma.timeouts
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                requestMutations:
+                - append:
+                    appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+                    header:
+                      key: x-envoy-upstream-rq-timeout-alt-response
+                      value: "true"
           - name: envoy.filters.http.router
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
@@ -1102,6 +1208,15 @@ listeners:
             ignoreHttp11Upgrade:
             - safeRegex:
                 regex: (?i)tls/.*|[^stw].*
+          localReplyConfig:
+            mappers:
+            - body:
+                inlineString: upstream request timeout
+              filter:
+                responseFlagFilter:
+                  flags:
+                  - UT
+              statusCode: 504
           maxRequestHeadersKb: 1024
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header

@@ -18,16 +18,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     type: EDS
     typedExtensionProtocolOptions:
@@ -48,6 +47,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -73,16 +76,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     type: EDS
     typedExtensionProtocolOptions:
@@ -103,6 +105,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -162,16 +168,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     type: EDS
     typedExtensionProtocolOptions:
@@ -192,6 +197,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -216,16 +225,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     type: EDS
     typedExtensionProtocolOptions:
@@ -246,6 +254,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -478,6 +490,17 @@ listeners:
             streamResetBurst: "100000"
             streamResetRate: "100000"
           httpFilters:
+          - name: higuma.timeouts
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                requestMutations:
+                - append:
+                    appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+                    header:
+                      key: x-envoy-upstream-rq-timeout-alt-response
+                      value: "true"
           - name: envoy.filters.http.router
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
@@ -489,6 +512,15 @@ listeners:
             ignoreHttp11Upgrade:
             - safeRegex:
                 regex: (?i)tls/.*|[^stw].*
+          localReplyConfig:
+            mappers:
+            - body:
+                inlineString: upstream request timeout
+              filter:
+                responseFlagFilter:
+                  flags:
+                  - UT
+              statusCode: 504
           maxRequestHeadersKb: 1024
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
@@ -590,6 +622,17 @@ listeners:
             streamResetBurst: "100000"
             streamResetRate: "100000"
           httpFilters:
+          - name: higuma.timeouts
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                requestMutations:
+                - append:
+                    appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+                    header:
+                      key: x-envoy-upstream-rq-timeout-alt-response
+                      value: "true"
           - name: envoy.filters.http.router
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
@@ -601,6 +644,15 @@ listeners:
             ignoreHttp11Upgrade:
             - safeRegex:
                 regex: (?i)tls/.*|[^stw].*
+          localReplyConfig:
+            mappers:
+            - body:
+                inlineString: upstream request timeout
+              filter:
+                responseFlagFilter:
+                  flags:
+                  - UT
+              statusCode: 504
           maxRequestHeadersKb: 1024
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header

@@ -19,16 +19,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
@@ -74,6 +73,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -375,6 +378,17 @@ listeners:
             streamResetBurst: "100000"
             streamResetRate: "100000"
           httpFilters:
+          - name: higuma.timeouts
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                requestMutations:
+                - append:
+                    appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+                    header:
+                      key: x-envoy-upstream-rq-timeout-alt-response
+                      value: "true"
           - name: envoy.filters.http.router
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
@@ -386,6 +400,15 @@ listeners:
             ignoreHttp11Upgrade:
             - safeRegex:
                 regex: (?i)tls/.*|[^stw].*
+          localReplyConfig:
+            mappers:
+            - body:
+                inlineString: upstream request timeout
+              filter:
+                responseFlagFilter:
+                  flags:
+                  - UT
+              statusCode: 504
           maxRequestHeadersKb: 1024
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header

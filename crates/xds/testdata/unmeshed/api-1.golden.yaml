@@ -18,16 +18,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     transportSocket:
       name: envoy.transport_sockets.tls
       typedConfig:
@@ -73,6 +72,10 @@ clusters:
         explicitHttpConfig:
           httpProtocolOptions:
             enableTrailers: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -126,16 +129,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     transportSocket:
       name: envoy.transport_sockets.tls
       typedConfig:
@@ -181,6 +183,10 @@ clusters:
         explicitHttpConfig:
           httpProtocolOptions:
             enableTrailers: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1

@@ -18,16 +18,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
@@ -73,6 +72,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -126,16 +129,15 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
       enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
     perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
@@ -181,6 +183,10 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -479,7 +485,7 @@ listeners:
           name: chain
           typedConfig:
             "@type": type.googleapis.com/google.protobuf.StringValue
-            value: PassthroughDisabled
+            value: NoPassthroughMatch
     filterChains:
     - filters:
       - name: envoy.filters.network.tcp_proxy
@@ -492,12 +498,12 @@ listeners:
               logFormat:
                 textFormatSource:
                   inlineString: |
-                    [call][out] -	-	passthrough_disabled	-	-	-	-	%DOWNSTREAM_LOCAL_ADDRESS%
+                    [call][out] -	-	passthrough_disabled	meshpassthrough	-	-	-	%DOWNSTREAM_LOCAL_ADDRESS%
           cluster: no-backend|
           idleTimeout: 0s
           maxConnectAttempts: 1
           statPrefix: no-backend_
-      name: PassthroughDisabled
+      name: NoPassthroughMatch
     - filters:
       - name: envoy.filters.network.tcp_proxy
         typedConfig:

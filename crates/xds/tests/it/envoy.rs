@@ -77,6 +77,10 @@ pub(crate) fn bootstrap(golden: &Json, secrets: Vec<Json>) -> Json {
     let listeners: Vec<Json> = values(part("listeners")).chain(routes).chain(filters).collect();
     json!({
         "node": {"id": "default.test", "cluster": "test"},
+        "bootstrapExtensions": [{
+            "name": "envoy.bootstrap.internal_listener",
+            "typedConfig": {"@type": "type.googleapis.com/envoy.extensions.bootstrap.internal_listener.v3.InternalListener"},
+        }],
         // The agent sets the same limit.
         "layeredRuntime": {"layers": [
             {"name": "agent", "staticLayer": {"re2.max_program_size.error_level": 100_000}}]},

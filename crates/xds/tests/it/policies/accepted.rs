@@ -37,7 +37,7 @@ fn bootstrap(configs: &[Config]) -> Json {
                 if part == "clusters" || part == "listeners" {
                     resource["name"] = json!(name);
                 }
-                if part == "listeners" {
+                if part == "listeners" && resource.get("internalListener").is_none() {
                     resource["address"]["socketAddress"]["portValue"] = json!(number);
                 }
                 all[part][name] = resource;

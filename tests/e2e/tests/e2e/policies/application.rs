@@ -22,6 +22,8 @@ use tokio::time::{Instant, sleep_until};
 
 /// The request header that identifies a call, including its retries and mirrored copies.
 pub(super) const CALL_HEADER: &str = "x-call";
+/// An instance whose name ends with this responds to `/health` with 503.
+const UNHEALTHY_SUFFIX: &str = "-unhealthy";
 
 /// How HTTP applications respond to a call. Lists have one item per attempt, and the last repeats.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -107,12 +109,14 @@ impl Applications {
     ) -> Result<Response<impl Body<Data = Bytes, Error = anyhow::Error>>> {
         let (head, body) = request.into_parts();
         let is_grpc = head.headers.get("content-type").is_some_and(|v| v == "application/grpc");
+        let is_failing_check = head.uri.path() == "/health" && instance.ends_with(UNHEALTHY_SUFFIX);
         let body_bytes = body.collect().await?.to_bytes().len();
         let (script, attempt) =
             self.record(Attempt { instance, head, body_bytes }).unwrap_or_default();
         delay(nth(&script.delay, attempt).unwrap_or(0)).await;
 
-        let status = nth(&script.status, attempt).unwrap_or(200);
+        let status =
+            nth(&script.status, attempt).unwrap_or(if is_failing_check { 503 } else { 200 });
         ensure!(status != 0, "closing the connection");
         let mut response = Response::builder().status(status).header("x-instance", instance);
         for (name, value) in &script.headers {

@@ -1,7 +1,9 @@
 //! The mesh that all rows use. The callers are `web` and `batch`, both in zone east.
 
+use std::collections::BTreeMap;
+
 use higuma_e2e::*;
-use tokio::net::TcpListener;
+use serde::Deserialize;
 use tokio::task::JoinSet;
 
 use super::application::Applications;
@@ -27,11 +29,22 @@ const REFUSING: &str = "refusing";
 const SILENT: &str = "silent";
 const SERVICES: [&str; 8] = ["api", "audit", "admin", "h2", "rpc", "db", "upload", SILENT];
 
+/// A scripted application.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Instance {
+    pub(super) name: String,
+    pub(super) service: String,
+    pub(super) protocol: String,
+    #[serde(default)]
+    pub(super) tags: BTreeMap<String, String>,
+}
+
 pub(super) struct Mesh {
     pub(super) lab: Lab,
     pub(super) applications: Applications,
-    _servers: JoinSet<()>,
-    _silent: TcpListener,
+    pub(super) instances: Vec<Instance>,
+    pub(super) servers: JoinSet<()>,
 }
 
 impl Mesh {
@@ -68,9 +81,29 @@ impl Mesh {
             ],
         }});
         lab.cli_at("east", "apply -f -").stdin(&dataplane.to_string()).ok().await?;
-        let mesh = Self { lab, applications, _servers: servers, _silent: silent.listen()? };
+        let silent = silent.listen()?;
+        servers.spawn(async move {
+            let _never_accepts = silent;
+            std::future::pending().await
+        });
+
+        let mesh = Self { lab, applications, instances: instances(), servers };
         mesh.wait_until_reachable().await?;
         Ok(mesh)
+    }
+
+    /// Returns the protocol of a service.
+    pub(super) fn protocol(&self, service: &str) -> &str {
+        let instance = self.instances.iter().find(|instance| instance.service == service);
+        instance.map_or("tcp", |instance| &instance.protocol)
+    }
+
+    /// Prepares `NODE SCRIPT`, which Bash runs in the node's network and the lab's directory. The script can use
+    /// `$HIGUMA`, and the lab's `functions.sh` if it has one.
+    pub(super) fn shell(&self, command: &str) -> Result<Exec> {
+        let (node, script) = command.split_once([' ', '\n']).context("expected `NODE SCRIPT`")?;
+        let bash = self.lab.exec(node, "bash").args(["-ec", script]);
+        Ok(bash.env("HIGUMA", binary()?).env("BASH_ENV", "./functions.sh"))
     }
 
     async fn wait_until_reachable(&self) -> Result<()> {
@@ -92,25 +125,25 @@ impl Mesh {
     }
 }
 
-/// Returns the protocol of a service.
-pub(super) fn protocol(service: &str) -> &'static str {
-    INSTANCES.iter().find(|instance| instance.2 == service).map_or("tcp", |instance| instance.3)
+fn instances() -> Vec<Instance> {
+    let instances = INSTANCES.map(|(_, name, service, protocol, tags)| Instance {
+        name: name.to_owned(),
+        service: service.to_owned(),
+        protocol: protocol.to_owned(),
+        tags: parse_tags(tags),
+    });
+    instances.into()
 }
 
-/// Returns the service of an instance, followed by its other tags.
-pub(super) fn tags(name: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
-    INSTANCES.iter().filter(move |instance| instance.1 == name).flat_map(
-        |(_, _, service, _, tags)| {
-            let tags = tags.split(' ').filter_map(|tag| tag.split_once('='));
-            [("service", *service)].into_iter().chain(tags)
-        },
-    )
+fn parse_tags(text: &str) -> BTreeMap<String, String> {
+    let pairs = text.split(' ').filter_map(|tag| tag.split_once('='));
+    pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
 fn servers(zone: &str) -> Workload {
     let instances = (0..).zip(INSTANCES).filter(|(_, instance)| instance.0 == zone);
-    let inbounds = instances.map(|(offset, (_, name, service, protocol, _))| {
-        let mut tags: Value = tags(name).skip(1).collect();
+    let inbounds = instances.map(|(offset, (_, name, service, protocol, tags))| {
+        let mut tags = json!(parse_tags(tags));
         tags["kuma.io/service"] = json!(service);
         tags["kuma.io/protocol"] = json!(protocol);
         json!({

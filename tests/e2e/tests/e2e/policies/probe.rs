@@ -13,12 +13,14 @@
 //! | `path`, `host`, `request.NAME`, `bytes` | The request as that instance received it |
 //! | `attempts`, `receivers` | How many requests the applications received, and which instances |
 //! | `then` | Whether a TCP connection was `open` or `closed` after `idle` |
-//! | `counted` | How much `counter` grew during the probe |
+//! | `counted`, `grew` | How much `counter` grew during the probe, and whether it did |
+//! | `exit`, `output` | The exit code of `run`, and the words that it printed, separated by commas |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use higuma_e2e::*;
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::{http1, http2};
@@ -31,7 +33,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::application::{CALL_HEADER, Script};
-use super::mesh::{Mesh, protocol, tags};
+use super::mesh::Mesh;
 
 const HOST: &str = "service.test";
 const SLOW: Duration = Duration::from_secs(1);
@@ -46,7 +48,9 @@ type Facts = BTreeMap<String, String>;
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Probe {
     /// `CALLER SERVICE [METHOD] [PATH]`. The service determines the protocol.
-    pub(super) call: String,
+    call: String,
+    /// A [command](Mesh::shell) that makes the call instead.
+    run: Option<String>,
     headers: BTreeMap<String, String>,
     /// The size of the request body.
     bytes: usize,
@@ -59,6 +63,8 @@ pub(super) struct Probe {
     app: Script,
     /// The number of calls, which are sent one after another. The default is 1.
     times: Option<usize>,
+    /// Sends all calls at once instead.
+    concurrent: bool,
     /// `NODE REGEX`, which selects Envoy counters.
     counter: Option<String>,
     /// What must hold for every call.
@@ -75,6 +81,10 @@ pub(super) struct Call {
 }
 
 impl Probe {
+    pub(super) fn name(&self) -> &str {
+        self.run.as_ref().unwrap_or(&self.call)
+    }
+
     /// Returns whether concurrent probes would distort the distribution of this probe's calls.
     pub(super) fn is_series(&self) -> bool {
         self.times.is_some()
@@ -91,22 +101,49 @@ impl Probe {
     }
 
     pub(super) async fn send(&self, mesh: &Mesh) -> Result<Vec<Call>> {
-        let (initial, mut calls) = (self.count(mesh).await?, Vec::<Call>::new());
-        for _ in 0..self.times.unwrap_or(1) {
-            let (id, start) = (mesh.applications.register(self.app.clone()), Instant::now());
-            let deadline = self.deadline.map_or(CALL_TIMEOUT, Duration::from_millis);
-            let mut facts = match timeout(deadline, self.call(mesh, id)).await {
-                Ok(facts) => facts.with_context(|| self.call.clone())?,
-                Err(_) => fact("status", "pending"),
-            };
-            let previous = calls.last().and_then(|call| call.facts.get("instance"));
-            facts.extend(fact("repeat", previous == facts.get("instance")));
-            facts.extend(fact("slow", start.elapsed() >= SLOW));
-            calls.push(Call { id, facts });
+        let initial = self.count(mesh).await?;
+        let pending = (0..self.times.unwrap_or(1)).map(|_| self.send_one(mesh));
+        let mut calls = Vec::new();
+        if self.concurrent {
+            calls = try_join_all(pending).await?;
+        } else {
+            for call in pending {
+                calls.push(call.await?);
+            }
         }
+
         let counted = self.count(mesh).await?.saturating_sub(initial);
-        calls.iter_mut().for_each(|call| call.facts.extend(fact("counted", counted)));
+        let mut previous = None;
+        for Call { facts, .. } in &mut calls {
+            let instance = facts.get("instance").cloned();
+            facts.extend(fact("repeat", previous == instance));
+            facts.extend(fact("counted", counted));
+            facts.extend(fact("grew", counted > 0));
+            previous = instance;
+        }
         Ok(calls)
+    }
+
+    async fn send_one(&self, mesh: &Mesh) -> Result<Call> {
+        let id = mesh.applications.register(self.app.clone());
+        if let Some(command) = &self.run {
+            let output = mesh.shell(command)?.run().await?;
+            let mut facts = fact("exit", output.code.unwrap_or(-1));
+            facts
+                .extend(fact("output", Vec::from_iter(output.stdout.split_whitespace()).join(",")));
+            // Failures always show the status.
+            facts.extend(fact("status", output.stderr.trim()));
+            return Ok(Call { id, facts });
+        }
+
+        let start = Instant::now();
+        let deadline = self.deadline.map_or(CALL_TIMEOUT, Duration::from_millis);
+        let mut facts = match timeout(deadline, self.call(mesh, id)).await {
+            Ok(facts) => facts.with_context(|| self.call.clone())?,
+            Err(_) => fact("status", "pending"),
+        };
+        facts.extend(fact("slow", start.elapsed() >= SLOW));
+        Ok(Call { id, facts })
     }
 
     pub(super) fn check(&self, mesh: &Mesh, calls: &[Call]) -> Result<()> {
@@ -132,7 +169,7 @@ impl Probe {
             let (mean, rest) = (calls.len() as f64 * percent / 100.0, 1.0 - percent / 100.0);
             holds &= count > 0.0 && (count - mean).abs() <= TOLERANCE * (mean * rest).sqrt();
         }
-        ensure!(holds, "{}: expected (%) {shares:?}, but saw (calls) {seen:?}", self.call);
+        ensure!(holds, "{}: expected (%) {shares:?}, but saw (calls) {seen:?}", self.name());
         Ok(())
     }
 
@@ -152,7 +189,7 @@ impl Probe {
         };
         let stream = mesh.lab.upstream(caller, service)?.connect().await?;
         let request = Request::builder().method(method).header(CALL_HEADER, id);
-        let mut request = match protocol(service) {
+        let mut request = match mesh.protocol(service) {
             protocol if protocol == "tcp" || self.raw.is_some() => {
                 return Ok(self.tcp(stream).await);
             }
@@ -193,7 +230,10 @@ impl Call {
     fn all_facts(&self, mesh: &Mesh) -> Facts {
         let (mut facts, attempts) = (self.facts.clone(), mesh.applications.attempts(self.id));
         let instance = self.facts.get("instance").map_or("", String::as_str);
-        facts.extend(tags(instance).flat_map(|(key, value)| fact(key, value)));
+        if let Some(responder) = mesh.instances.iter().find(|known| known.name == instance) {
+            facts.extend(fact("service", &responder.service));
+            facts.extend(responder.tags.clone());
+        }
         let receivers: BTreeSet<_> = attempts.iter().map(|attempt| attempt.instance).collect();
         facts.extend(fact("receivers", Vec::from_iter(receivers).join(",")));
         facts.extend(fact("attempts", attempts.len()));

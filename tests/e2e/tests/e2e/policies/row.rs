@@ -86,7 +86,7 @@ impl Row {
             ensure!(
                 probe.check(mesh, &calls).is_err(),
                 "{} passes without the policies",
-                probe.call
+                probe.name()
             );
         }
         eventually_within(REPORT_TIMEOUT, "the logs and problems appear", || async {

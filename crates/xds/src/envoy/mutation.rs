@@ -1,0 +1,36 @@
+//! Changes of request headers that belong to a connection manager, not to a route.
+
+use envoy_types::pb::envoy::config::common::mutation_rules::v3::HeaderMutation;
+use envoy_types::pb::envoy::config::common::mutation_rules::v3::header_mutation::Action;
+use envoy_types::pb::envoy::config::core::v3::TypedExtensionConfig;
+use envoy_types::pb::envoy::extensions::filters::http::header_mutation::v3 as filter;
+use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpFilter;
+use envoy_types::pb::envoy::extensions::http::early_header_mutation::header_mutation::v3 as early;
+
+use super::http::http_filter;
+use super::message::{header, pack};
+
+/// Sets a header, unless the format string `value` expands to nothing.
+pub(super) fn set(name: &str, value: &str) -> HeaderMutation {
+    HeaderMutation { action: Some(Action::Append(header(name, value, false))) }
+}
+
+/// Renames a header, if the request has it.
+pub(super) fn rename(from: &str, to: &str) -> Vec<HeaderMutation> {
+    let remove = HeaderMutation { action: Some(Action::Remove(from.to_owned())) };
+    vec![set(to, &format!("%REQ({from})%")), remove]
+}
+
+/// Returns an extension that applies mutations before Envoy samples and routes a request.
+pub(super) fn early(mutations: Vec<HeaderMutation>) -> TypedExtensionConfig {
+    TypedExtensionConfig {
+        name: "envoy.http.early_header_mutation.header_mutation".to_owned(),
+        typed_config: Some(pack(early::HeaderMutation { mutations })),
+    }
+}
+
+/// Returns a filter that applies mutations after Envoy has selected a route.
+pub(super) fn filter(name: &str, request_mutations: Vec<HeaderMutation>) -> HttpFilter {
+    let mutations = Some(filter::Mutations { request_mutations, ..Default::default() });
+    http_filter(name, pack(filter::HeaderMutation { mutations, ..Default::default() }))
+}

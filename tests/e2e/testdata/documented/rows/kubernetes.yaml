@@ -1,0 +1,1 @@
+- {manifest: kubernetes.md#1.-allow-its-callers, tested_in: tests/e2e/kubernetes/joining.rs}
