@@ -108,6 +108,21 @@ sidecar:
   # Used only where a ResourceQuota requires a limit that no LimitRange, ContainerPatch or `resources` sets.
   quotaLimits: {cpu: 1000m, memory: 512Mi}
 
+cni:
+  # Redirect traffic with a chained CNI plugin, so that pods can meet the Pod Security level restricted.
+  enabled: false
+  # The container runtime's directories for plugins, network configurations and network namespaces.
+  binDir: /opt/cni/bin
+  netDir: /etc/cni/net.d
+  netnsDir: /var/run/netns
+  # Pods with injection cannot start on other nodes.
+  nodeSelector: {kubernetes.io/os: linux}
+  priorityClassName: system-node-critical
+  podLabels: {}
+  podAnnotations: {}
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+
 podSecurity:
   # Confine the pods of the namespaces with the label higuma.io/pod-security=baseline. Requires Kubernetes 1.30.
   enabled: false

@@ -164,6 +164,12 @@ See docs/guides/migrate-from-kuma.md for the steps.")]
         #[command(subcommand)]
         command: InjectorCommand,
     },
+    /// Run a part of the CNI plugin on Kubernetes
+    #[command(hide = true)]
+    Cni {
+        #[command(subcommand)]
+        command: CniCommand,
+    },
     /// Install a component on this host or on Kubernetes
     Install {
         #[command(subcommand)]
@@ -244,6 +250,14 @@ pub(crate) enum EgressCommand {
 pub(crate) enum InjectorCommand {
     /// Run the admission webhooks and renew the control plane's certificates
     Run(Box<higuma_kubernetes::injector::RunArgs>),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum CniCommand {
+    /// Keep the plugin installed on this node
+    Run(higuma_dp::cni::RunArgs),
+    /// Wait until this pod's traffic is redirected
+    Wait(higuma_dp::cni::WaitArgs),
 }
 
 #[derive(Debug, Subcommand)]

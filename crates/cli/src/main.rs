@@ -28,6 +28,10 @@ use crate::args::{Arguments, Command, DpCommand};
 use crate::failure::{Exit, Failure};
 
 fn main() -> ExitCode {
+    if higuma_dp::cni::plugin::is_invoked() {
+        return higuma_dp::cni::plugin::main();
+    }
+
     let mut command = args::command();
     let argv = args::with_command_first(std::env::args_os().collect());
     let parsed = config_file::matches(command.clone(), argv).and_then(|matches| {
@@ -64,9 +68,10 @@ fn start(arguments: Arguments) -> Result<(), Failure> {
     }
     let mut builder = match arguments.command {
         // An agent runs beside every workload; its memory must not grow with the number of cores.
-        Command::Dp { .. } | Command::Ingress { .. } | Command::Egress { .. } => {
-            Builder::new_current_thread()
-        }
+        Command::Dp { .. }
+        | Command::Ingress { .. }
+        | Command::Egress { .. }
+        | Command::Cni { .. } => Builder::new_current_thread(),
         _ => Builder::new_multi_thread(),
     };
     let runtime = builder

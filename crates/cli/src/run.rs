@@ -1,10 +1,10 @@
 //! Command dispatch.
 
-use higuma_dp::redirect;
+use higuma_dp::{cni, redirect};
 use higuma_kubernetes::injector;
 
 use crate::args::{
-    Command, DpCommand, EgressCommand, GlobalCommand, IngressCommand, InjectorCommand,
+    CniCommand, Command, DpCommand, EgressCommand, GlobalCommand, IngressCommand, InjectorCommand,
     InstallCommand, RemoteCommand, UninstallCommand, ZoneCommand,
 };
 use crate::failure::Failure;
@@ -65,6 +65,8 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
         Command::Injector { command: InjectorCommand::Run(args) } => {
             Ok(injector::run(*args).await?)
         }
+        Command::Cni { command: CniCommand::Run(args) } => Ok(cni::run(args).await?),
+        Command::Cni { command: CniCommand::Wait(args) } => Ok(cni::wait(args).await?),
         Command::Install { command } => install(command),
         Command::Uninstall { command: UninstallCommand::TransparentProxy(args) } => {
             report(redirect::uninstall(&args)?)
@@ -108,6 +110,7 @@ pub(crate) fn is_daemon(command: &Command) -> bool {
             | Command::Ingress { .. }
             | Command::Egress { .. }
             | Command::Injector { .. }
+            | Command::Cni { .. }
             | Command::Dev(_)
             | Command::DemoApp(_)
     )

@@ -17,6 +17,7 @@ mod admin;
 mod args;
 pub mod bootstrap;
 mod call;
+pub mod cni;
 mod control_plane;
 mod dns;
 mod document;

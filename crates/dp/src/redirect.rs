@@ -6,6 +6,7 @@
 mod args;
 mod conntrack;
 mod host;
+pub(crate) mod pod;
 mod rules;
 mod stage;
 

@@ -8,6 +8,7 @@ const VALUES: &str = include_str!("../../../deploy/chart/values.yaml");
 const SCHEMA: &str = include_str!("../../../deploy/chart/values.schema.json");
 const TEMPLATES: &[&str] = &[
     include_str!("../../../deploy/chart/templates/_helpers.tpl"),
+    include_str!("../../../deploy/chart/templates/cni.yaml"),
     include_str!("../../../deploy/chart/templates/control-plane.yaml"),
     include_str!("../../../deploy/chart/templates/access.yaml"),
     include_str!("../../../deploy/chart/templates/backup.yaml"),

@@ -2,10 +2,12 @@
 //! and does not depend on the control plane, so pods can be created while that is down.
 
 mod certificates;
+mod cni;
 mod limits;
 pub(crate) mod pod;
 pub(crate) mod probes;
 mod quota;
+mod revert;
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;

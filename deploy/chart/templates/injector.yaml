@@ -46,6 +46,9 @@ spec:
             - {name: HIGUMA_SCRAPE_ANNOTATIONS, value: "true"}
             {{- end }}
             - {name: HIGUMA_TOKEN_SECONDS, value: "{{ toJson .Values.sidecar.tokenExpirationSeconds }}"}
+            {{- if .Values.cni.enabled }}
+            - {name: HIGUMA_CNI, value: "true"}
+            {{- end }}
             {{- if .Values.sidecar.closeDeniedConnections }}
             - {name: HIGUMA_CLOSE_DENIED_CONNECTIONS, value: "true"}
             {{- end }}
@@ -154,6 +157,18 @@ webhooks:
       - name: keeps-spec
         expression: object.?spec.orValue({}) == oldObject.?spec.orValue({})
 {{- if eq .Values.controlPlane.mode "zone" }}
+  # A copied or restored pod has an outdated sidecar, and may lack the label that asked for it.
+  - name: copies.higuma.io
+    {{- template "higuma.webhook" }}
+    # The condition is evaluated for all pods, and must never reject one outside the mesh.
+    failurePolicy: Ignore
+    clientConfig: {service: {name: higuma-injector, namespace: {{ $namespace }}, path: /inject}}
+    rules: [{apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE]}]
+    namespaceSelector:
+      matchExpressions: [{key: kubernetes.io/metadata.name, operator: NotIn, values: [kube-system]}]
+    matchConditions:
+      - name: was-injected
+        expression: has(object.spec.volumes) && object.spec.volumes.exists(volume, volume.name == "higuma-identity")
   - name: namespaces.higuma.io
     {{- template "higuma.inject" . }}
         - {key: kuma.io/sidecar-injection, operator: In, values: [enabled, "true"]}

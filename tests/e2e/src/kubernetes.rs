@@ -120,6 +120,22 @@ impl Cluster {
         self.script(["node", "sh", "-c", script]).ok().await.map(drop)
     }
 
+    /// Starts a second node, or boots it again, and returns its name. It has no volumes.
+    pub async fn start_second_node(&self) -> Result<String> {
+        self.script(["join"]).ok().await?;
+        Ok(format!("{}.2", self.own.as_deref().unwrap_or_default()))
+    }
+
+    /// Disconnects the second node and kills its processes. Only its disk remains.
+    pub async fn kill_second_node(&self) -> Result<()> {
+        self.script(["kill"]).ok().await.map(drop)
+    }
+
+    /// Runs a shell command on the second node, and returns its output.
+    pub async fn on_second_node(&self, script: &str) -> Result<String> {
+        Ok(self.script(["node", "sh", "-c", script]).env("NODE", "2").ok().await?.stdout)
+    }
+
     /// Runs a shell command on the VM that must succeed, and returns its output.
     pub async fn run(&self, script: &str) -> Result<String> {
         let output = self.sh(script).ok().await?;
@@ -206,7 +222,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the ID of a process in this cluster whose command line matches `pattern`.
+    /// Returns the ID of a process on the first node whose command line matches `pattern`.
     pub async fn pid(&self, pattern: &str) -> Result<u32> {
         let cgroup = format!("cluster-{}/", self.own.as_deref().unwrap_or_default());
         let pids = command("pgrep").args(["-f", pattern]).ok().await?.stdout;

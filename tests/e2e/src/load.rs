@@ -81,6 +81,11 @@ impl Load {
         Ok(())
     }
 
+    /// Adds such a client for an endpoint in the network of `workload`.
+    pub fn add_connections_at(&mut self, workload: &str, endpoint: &Endpoint) {
+        self.spawn(workload, &endpoint.address.to_string(), endpoint.clone(), false);
+    }
+
     /// Returns how many requests from `workload` the workload `instance` has served.
     pub fn responses(&self, workload: &str, instance: &str) -> u64 {
         *self.report.borrow().responses.get(&(workload.into(), instance.into())).unwrap_or(&0)

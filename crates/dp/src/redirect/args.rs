@@ -111,7 +111,7 @@ pub struct UninstallArgs {
 pub(super) struct PortRange(pub(super) u16, pub(super) u16);
 
 impl PortRange {
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
         let (from, to) = text.split_once('-').unwrap_or((text, text));
         let (from, to) = (parse_port(from)?, parse_port(to)?);
         (from <= to).then_some(Self(from, to)).ok_or_else(|| "the range is empty".to_owned())
@@ -129,7 +129,7 @@ fn parse_port(text: &str) -> Result<u16, String> {
     port.map(u16::from).map_err(|_| "expected a port from 1 to 65535".to_owned())
 }
 
-fn parse_network(text: &str) -> Result<IpNet, String> {
+pub(super) fn parse_network(text: &str) -> Result<IpNet, String> {
     let network = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
     network.map_err(|_| "expected an IP address or a network such as 10.0.0.0/8".to_owned())
 }

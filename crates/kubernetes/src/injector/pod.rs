@@ -8,6 +8,7 @@ use higuma_serve::flags;
 use serde_json::{Value, json};
 
 use super::probes::{self, PROBE_PORT};
+use super::{cni, revert};
 use crate::api::{check_length, items, reachable_backends, split, switch, text};
 use crate::dataplane::{
     DIRECT_ACCESS, EXCLUDE_INBOUND_PORTS, GATEWAY, IP_FAMILY_MODE, PROXY_LABEL, REACHABLE_BACKENDS,
@@ -17,8 +18,8 @@ use crate::objects::INJECTION_LABEL;
 use crate::token::AUDIENCE;
 
 pub(crate) const SIDECAR: &str = "kuma-sidecar";
-const INIT: &str = "kuma-init";
-const PROXY_UID: u32 = 5678;
+pub(super) const INIT: &str = "kuma-init";
+pub(super) const PROXY_UID: u32 = 5678;
 /// Injection adds a hook to each container, however small that is.
 const MAX_CONTAINERS: usize = 256;
 /// The values of a ContainerPatch are JSON within strings, and take up to 500 times their size once parsed.
@@ -26,8 +27,8 @@ const MAX_PATCH_BYTES: usize = 128 << 10;
 /// The default port of a MeshMetric's Prometheus backend.
 const METRICS_PORT: u16 = 5670;
 const MOUNT: &str = "/run/higuma";
-const CA_ANNOTATION: &str = "higuma.io/control-plane-ca";
-const DATAPLANE_ANNOTATION: &str = "higuma.io/dataplane";
+pub(super) const CA_ANNOTATION: &str = "higuma.io/control-plane-ca";
+pub(super) const DATAPLANE_ANNOTATION: &str = "higuma.io/dataplane";
 
 pub(super) const CONTAINER_PATCHES: &str = "kuma.io/container-patches";
 const ENV_VARS: &str = "kuma.io/sidecar-env-vars";
@@ -151,6 +152,9 @@ pub(crate) struct Settings {
     /// Make sidecars close the connections of denied HTTP callers instead of answering 403
     #[arg(long, env = "HIGUMA_CLOSE_DENIED_CONNECTIONS")]
     pub(crate) close_denied_connections: bool,
+    /// Leave the redirection of traffic to the CNI plugin, so that pods need no privileges
+    #[arg(long, env = "HIGUMA_CNI")]
+    pub(crate) cni: bool,
 }
 
 /// Everything that an injection depends on, besides the pod.
@@ -200,11 +204,12 @@ pub(super) fn check_annotations(pod: &Value) -> Result<Vec<String>> {
 }
 
 impl Injection<'_> {
-    /// Returns the pod with its proxy, and warnings for its author.
+    /// Returns the pod with its proxy, and warnings for its author. Replaces an earlier injection.
     ///
     /// # Errors
     /// Fails if the pod cannot work in the mesh as it is declared.
     pub(crate) fn apply(&self, original: &Value) -> Result<(Value, Vec<String>)> {
+        let original = &revert::without_injection(original);
         ensure!(
             containers(original).count() <= MAX_CONTAINERS,
             "a pod in the mesh can have at most {MAX_CONTAINERS} containers"
@@ -223,6 +228,9 @@ impl Injection<'_> {
             "label {INJECTION_LABEL}: expected {}",
             SWITCH.1
         );
+        if label.and_then(switch) == Some(false) {
+            return Ok((pod, Vec::new()));
+        }
         let warnings = check_annotations(original)?;
         for container in containers(original) {
             let users =
@@ -252,6 +260,9 @@ impl Injection<'_> {
                 let name = text(&patch["metadata"]["name"]);
                 applied.with_context(|| format!("{field} of ContainerPatch {name}"))?;
             }
+        }
+        if self.settings.cni {
+            cni::add_settings(&mut pod, &mut added[0])?;
         }
         let own = items(&pod["spec"]["initContainers"]).to_vec();
         pod["spec"]["initContainers"] = added.into_iter().chain(own).collect();
@@ -319,7 +330,8 @@ impl Injection<'_> {
         })
     }
 
-    /// Returns the container that redirects traffic. The chart's `pod-security.yaml` repeats its command and variables.
+    /// Returns the container that redirects traffic, or waits until the CNI plugin has done so.
+    /// The chart's `pod-security.yaml` repeats its command and variables.
     fn init(&self, pod: &Value, probe_port: u16, is_gateway: bool) -> Value {
         let probe_port = probe_port.to_string();
         let excluded = split(annotation(pod, EXCLUDE_INBOUND_PORTS));
@@ -332,6 +344,10 @@ impl Injection<'_> {
             ("HIGUMA_NO_INBOUND", is_gateway.to_string()),
             ("HIGUMA_NO_DNS", (switch(annotation(pod, BUILTIN_DNS)) == Some(false)).to_string()),
         ];
+        if self.settings.cni {
+            return self.container(cni::VALIDATION, "cni wait", pod, &variables);
+        }
+
         let command = "install transparent-proxy --no-persist --redirect-ssh";
         let mut container = self.container(INIT, command, pod, &variables);
         let context = &mut container["securityContext"];
@@ -389,7 +405,7 @@ impl Injection<'_> {
 }
 
 /// Returns an environment variable, escaped against the kubelet's `$(NAME)` expansion.
-fn variable(name: &str, value: &str) -> Value {
+pub(super) fn variable(name: &str, value: &str) -> Value {
     json!({"name": name, "value": value.replace('$', "$$")})
 }
 

@@ -19,7 +19,7 @@ const DEFAULT_GRACE_SECONDS: u64 = 30;
 const ID_BYTES: usize = 18;
 
 /// The places in a container that may hold a request to it.
-const HANDLERS: [&str; 5] = [
+pub(super) const HANDLERS: [&str; 5] = [
     "/startupProbe",
     "/readinessProbe",
     "/livenessProbe",

@@ -15,6 +15,7 @@ fn inject(changes: &Value, container: &Value) -> anyhow::Result<(Value, Vec<Stri
         scrape_annotations: false,
         token_seconds: 600,
         close_denied_connections: true,
+        cni: false,
     };
     let (mesh, control_plane, ca, patches) = Default::default();
     let (namespace, secret) = ("shop", "secret");
@@ -33,6 +34,41 @@ fn sidecar_starts_before_other_init_containers_and_is_added_once() {
     assert_eq!(names, ["kuma-init", "kuma-sidecar", "migrate"]);
     assert!(warnings.is_empty());
     assert_eq!(inject(&pod, &json!({})).unwrap().0, pod);
+}
+
+/// Returns a container with every kind of probe, in the form that is restored.
+fn container_with_probes() -> Value {
+    let headers = json!([{"name": "a", "value": "$$b"}]);
+    let https = json!({"scheme": "HTTPS", "port": 8443, "path": "/$(A)", "httpHeaders": headers});
+    json!({
+        "startupProbe": {"tcpSocket": {"port": 81}},
+        "readinessProbe": {"grpc": {"port": 82, "service": "a"}, "timeoutSeconds": 2},
+        "lifecycle": {"postStart": {"httpGet": https}},
+    })
+}
+
+#[test]
+fn copy_is_injected_like_its_original() {
+    let (expected, _) = inject(&json!({}), &container_with_probes()).unwrap();
+    let other_port = annotated("kuma.io/application-probe-proxy-port", "9002");
+    let (mut earlier, _) = inject(&other_port, &container_with_probes()).unwrap();
+    earlier["spec"]["initContainers"][1]["image"] = "outdated".into();
+
+    let (copy, _) = inject(&json!({"spec": earlier["spec"]}), &json!({})).unwrap();
+    assert_eq!(copy, expected);
+}
+
+#[test]
+fn copy_that_opts_out_gets_its_probes_back() {
+    let (mut copy, _) = inject(&json!({}), &container_with_probes()).unwrap();
+    copy["metadata"]["labels"]["kuma.io/sidecar-injection"] = "disabled".into();
+    let (copy, _) = inject(&copy, &json!({})).unwrap();
+
+    assert_eq!(copy["spec"]["initContainers"], json!([]));
+    assert_eq!(copy["metadata"]["labels"].get("higuma.io/proxy"), None);
+    for (field, expected) in container_with_probes().as_object().unwrap() {
+        assert_eq!(&copy["spec"]["containers"][0][field], expected);
+    }
 }
 
 #[test]

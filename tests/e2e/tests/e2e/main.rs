@@ -7,6 +7,7 @@ mod changes;
 mod cli;
 mod clocks;
 mod cluster;
+mod cni;
 mod compose;
 mod demo;
 mod dev;

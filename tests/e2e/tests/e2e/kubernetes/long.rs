@@ -1,6 +1,7 @@
 //! Failures, upgrades and renewals, each under load that must not fail.
 
 mod chart;
+mod nodes;
 
 use std::net::IpAddr;
 use std::time::Duration;

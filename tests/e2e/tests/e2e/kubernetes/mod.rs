@@ -1,6 +1,7 @@
 //! Higuma on a real Kubernetes cluster.
 
 mod access;
+mod copies;
 mod joining;
 mod long;
 mod pod_security;

@@ -34,7 +34,7 @@ pub(super) async fn check_rendering(cluster: &Cluster) -> Result<()> {
     optional["metrics"]["podMonitor"] = json!({"enabled": true, "labels": {"release": "a"}});
     optional["controlPlane"]["maintenance"] = true.into();
 
-    for values in [json!({}), zone, global, optional] {
+    for values in [json!({}), json!({"cni": {"enabled": true}}), zone, global, optional] {
         cluster.write("values.json", &values.to_string())?;
         let expected = render(format!("{helm} -n other -f values.json")).await?;
         let actual = render(format!("{own} -n other -f values.json")).await?;
@@ -43,9 +43,10 @@ pub(super) async fn check_rendering(cluster: &Cluster) -> Result<()> {
             bail!("expected {expected}, got {actual}");
         }
     }
-    for (value, error) in
-        [("cni.enabled=true", "cni"), ("controlPlane.kdsGlobalAddress=g:1", "zone-credentials")]
-    {
+    for (value, error) in [
+        ("cni.chained=false", "chained"),
+        ("controlPlane.kdsGlobalAddress=g:1", "zone-credentials"),
+    ] {
         for command in [helm, own] {
             cluster.sh(&format!("{command} --set {value}")).exits(1).await?.assert_stderr(error);
         }

@@ -47,6 +47,8 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     cluster.sh("kubectl apply -f -").stdin(PATCH).ok().await?;
     let (mut web, mut gateway) = (client(cluster, "web"), client(cluster, "gateway"));
     web["metadata"]["annotations"] = json!({"kuma.io/container-patches": "limit"});
+    // Its copy must not run as root.
+    web["spec"]["securityContext"] = json!({"runAsUser": 1000});
     gateway["metadata"]["annotations"] = json!({"kuma.io/gateway": "enabled"});
     let mut public = service("gateway");
     (public["spec"]["type"], public["spec"]["ports"][0]["nodePort"]) =
@@ -59,6 +61,7 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     )?;
     check_discovery(cluster).await?;
     check_injection(cluster).await?;
+    super::copies::check_debug_copy(cluster).await?;
     check_identity(cluster).await?;
     check_quota(cluster).await?;
     check_egress(cluster).await?;
