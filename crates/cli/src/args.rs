@@ -256,7 +256,7 @@ pub(crate) enum InjectorCommand {
 pub(crate) enum CniCommand {
     /// Keep the plugin installed on this node
     Run(higuma_dp::cni::RunArgs),
-    /// Wait until this pod's traffic is redirected
+    /// Wait until this pod's traffic is redirected and its sidecar is ready
     Wait(higuma_dp::cni::WaitArgs),
 }
 

@@ -67,7 +67,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Cni { command: CniCommand::Run(args) } => Ok(cni::run(args).await?),
         Command::Cni { command: CniCommand::Wait(args) } => Ok(cni::wait(args).await?),
-        Command::Install { command } => install(command),
+        Command::Install { command } => install(command).await,
         Command::Uninstall { command: UninstallCommand::TransparentProxy(args) } => {
             report(redirect::uninstall(&args)?)
         }
@@ -86,11 +86,17 @@ async fn zone(command: ZoneCommand) -> Result<(), Failure> {
     }
 }
 
-fn install(command: InstallCommand) -> Result<(), Failure> {
+async fn install(command: InstallCommand) -> Result<(), Failure> {
     match command {
         InstallCommand::ControlPlane(args) => crate::install::control_plane(&args),
         InstallCommand::Crds => output::print(higuma_kubernetes::crds().trim_end()),
-        InstallCommand::TransparentProxy(args) => report(redirect::install(&args)?),
+        InstallCommand::TransparentProxy(args) => {
+            report(redirect::install(&args)?)?;
+            if args.await_sidecar {
+                redirect::wait_for_sidecar().await?;
+            }
+            Ok(())
+        }
     }
 }
 

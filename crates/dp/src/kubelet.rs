@@ -25,7 +25,7 @@ use crate::{Admin, AdminAddress, ControlPlane, ProxyDocument, call};
 
 /// The kubelet needs only a few, but a burst from its address must not evict a connection before its request is read.
 const MAX_CONNECTIONS: usize = 512;
-/// Shorter than the timeout of the startup probe.
+/// Shorter than the timeout of the sidecar's readiness probe.
 const START_TIMEOUT: Duration = Duration::from_secs(8);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default lifetime of an HTTP connection between proxies, and 2 s for its last requests.
@@ -131,6 +131,10 @@ struct Kubelet {
 }
 
 impl KubeletArgs {
+    pub(crate) fn is_in_pod(&self) -> bool {
+        self.probe_port.is_some()
+    }
+
     /// Binds the port, if there is one. It also serves the diagnostics.
     pub(crate) async fn server(
         &self,
@@ -182,7 +186,7 @@ impl KubeletArgs {
     }
 }
 
-/// Responds as soon as the proxy is ready, so that the application does not wait for another probe.
+/// Responds as soon as the proxy is ready, so that the pod does not wait for another probe.
 async fn started(State(kubelet): State<Arc<Kubelet>>) -> (StatusCode, String) {
     let mut readiness = kubelet.readiness.clone();
     let is_ready = timeout(START_TIMEOUT, readiness.wait_for(Readiness::is_ready))

@@ -38,7 +38,7 @@ use leave::{LEAVE_TIMEOUT, LeaveRequest, MIRROR_GRACE, MIRROR_TIMEOUT};
 use metrics::ProxyMetrics;
 
 /// Poll interval until Envoy is ready. Short, because a rollout may be waiting.
-const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Poll interval once Envoy is ready. It loses readiness only if it hangs.
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeouts of the steps of a graceful shutdown, other than draining.

@@ -29,6 +29,7 @@ use crate::health::is_listening;
 use crate::outbounds::{Change, RouteType, route};
 use args::PortRange;
 pub use args::{InstallArgs, UninstallArgs};
+pub use pod::wait_for_sidecar;
 use rules::{ACTIVE_PROBE_PORT, DnsCapture, Exclusions, INSTALLED_PROBE_PORT, Rules};
 pub(crate) use stage::Stage;
 
@@ -203,7 +204,9 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     } else if !args.no_persist {
         notes.push("The rules last until this host or container restarts.".to_owned());
     }
-    if !args.wait {
+    if args.await_sidecar {
+        notes.push("Waiting for the container kuma-sidecar: see its log.".to_owned());
+    } else if !args.wait {
         let user = &args.proxy_user;
         notes.push(format!("Connections fail until `higuma dp run` runs as user {user}."));
     }

@@ -197,7 +197,7 @@ spec:
       variables.containers.all(c, c.name != 'kuma-init' ||
         !has(c.envFrom)
         && c.?env.orValue([]).all(variable, variable.name.matches(
-          '^(HIGUMA_(PROXY_USER|EXCLUDE_[A-Z_]+|NO_INBOUND|NO_DNS|DNS_PORT|ENVOY_LOG_LEVEL|DRAIN_TIME|CONCURRENCY)|(AWS|AZURE)_[A-Z_]+)$'))
+          '^(HIGUMA_(PROXY_USER|AWAIT_SIDECAR|EXCLUDE_[A-Z_]+|NO_INBOUND|NO_DNS|DNS_PORT|ENVOY_LOG_LEVEL|DRAIN_TIME|CONCURRENCY)|(AWS|AZURE)_[A-Z_]+)$'))
         && c.?volumeMounts.orValue([]).all(mount, mount.mountPath in [
           '/var/run/secrets/kubernetes.io/serviceaccount', '/var/run/secrets/eks.amazonaws.com/serviceaccount',
           '/var/run/secrets/pods.eks.amazonaws.com/serviceaccount', '/var/run/secrets/azure/tokens']))

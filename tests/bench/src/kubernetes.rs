@@ -185,7 +185,7 @@ impl<'a> Bench<'a> {
         let [plain, injected] = times.map(|times| percentile(&times, 50) / 1e3);
         Ok([
             ("pod start-up without injection, median, s", plain, None),
-            ("delay added by injection, s", injected - plain, Some(3.0)),
+            ("delay added by injection, s", injected - plain, Some(2.0)),
         ])
     }
 

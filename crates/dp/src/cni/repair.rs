@@ -1,6 +1,6 @@
 //! Redirection for a pod whose network was created without the plugin, as on a new node.
 //!
-//! The pod's first init container waits for the rules, and offers its settings on an abstract Unix
+//! An init container waits for the rules, and offers its settings on an abstract Unix
 //! socket. Such a socket belongs to a network namespace, so a pod can ask only for its own rules,
 //! and the agent needs no access to the API server.
 
@@ -19,10 +19,9 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{POLL_INTERVAL, plugin};
-use crate::redirect::pod::{MAX_SETTINGS_BYTES, PROXY_UID, PodRules};
+use crate::redirect::pod::{MAX_SETTINGS_BYTES, PROXY_UID, PodRules, has_route, wait_for_sidecar};
 
 const SOCKET: &str = "higuma-redirect";
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a silent pod can delay the others.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limits the work and the log lines that one pod can cause.
@@ -36,26 +35,20 @@ pub struct WaitArgs {
     settings: String,
 }
 
-/// Waits until this pod's traffic is redirected. Needs no privileges.
+/// Waits until this pod's traffic is redirected and its sidecar is ready. Needs no privileges.
 ///
 /// # Errors
 /// Fails if the settings are invalid, or on a signal.
 pub async fn wait(args: WaitArgs) -> Result<()> {
-    let rules = PodRules::parse(&args.settings).context("invalid settings")?;
-    if rules.are_in_effect().await {
-        return Ok(());
+    PodRules::parse(&args.settings).context("invalid settings")?;
+    if has_route() {
+        tracing::info!("waiting for the container kuma-sidecar: see its log");
+        return wait_for_sidecar().await;
     }
 
     tracing::warn!("traffic is not redirected yet: waiting for this node's higuma-cni pod");
-    let redirected = async {
-        while !rules.are_in_effect().await {
-            sleep(CHECK_INTERVAL).await;
-        }
-    };
-
-    let tasks = higuma_serve::Tasks::new();
     tokio::select! {
-        result = tasks.unless_stopped(redirected) => result?.context("stopped by a signal"),
+        result = wait_for_sidecar() => result,
         Err(error) = offer(&args.settings) => Err(error.context("failed to ask for redirection")),
     }
 }

@@ -88,6 +88,10 @@ pub struct InstallArgs {
     /// Redirect traffic only once the proxy listens, which may take up to five minutes
     #[arg(long, hide_short_help = true)]
     pub(super) wait: bool,
+    /// Afterwards, wait until the pod's sidecar is ready (set by the injector)
+    #[arg(long, env = "HIGUMA_AWAIT_SIDECAR", hide_short_help = true)]
+    #[arg(conflicts_with_all = ["standby", "wait", "dry_run"])]
+    pub await_sidecar: bool,
     /// Print the nftables rules and change nothing
     #[arg(long)]
     pub(super) dry_run: bool,

@@ -1,15 +1,24 @@
-//! The rules of a pod that has no privileged init container.
+//! Redirection in a pod, which starts in this order (ADR 0119):
+//!
+//! 1. The sidecar starts, and [waits for the rules](wait_for_rules).
+//! 2. An init container adds them, unless the CNI plugin has, and [waits for the sidecar](wait_for_sidecar).
+//! 3. The pod's own containers start.
 
+use std::net::{Ipv4Addr, UdpSocket};
 use std::num::NonZeroU16;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use higuma_model::spec::TransparentProxying;
+use higuma_model::vip;
+use higuma_serve::Tasks;
 use rustix::io::Errno;
 use serde::Deserialize;
+use tokio::time::{sleep, timeout};
 
+use super::Stage;
 use super::args::{PortRange, parse_network};
-use super::rules::{DnsCapture, Exclusions, Rules};
+use super::rules::{DnsCapture, Exclusions, INSTALLED_PROBE_PORT, Rules};
 use crate::outbounds::{Change, RouteType, route};
 
 /// The user of the injected containers.
@@ -20,6 +29,55 @@ pub(crate) const MAX_SETTINGS_BYTES: usize = 256 << 10;
 /// containerd brings up a pod's `lo` while it runs the other plugins.
 const LOOPBACK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOOPBACK_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Well below the second in which the kubelet notices that a container has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// The rules respond at once. Without them, a check would wait for its own timeouts.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(100);
+/// The rules normally follow within a second or two.
+const WARNING_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Waits until connections show that the pod's rules are in effect for this user.
+pub(crate) async fn wait_for_rules(settings: &TransparentProxying, dns_port: u16) {
+    let mut warned = Instant::now();
+    loop {
+        let Err(error) = check_rules(settings, dns_port).await else { return };
+        if warned.elapsed() > WARNING_INTERVAL {
+            tracing::warn!("waiting for the next init container to redirect traffic: {error:#}");
+            warned = Instant::now();
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn check_rules(settings: &TransparentProxying, dns_port: u16) -> Result<()> {
+    // Without the route, the check's packets would leave the pod.
+    ensure!(has_route(), "there are no rules yet");
+
+    let result = timeout(CHECK_TIMEOUT, super::check(settings, dns_port)).await;
+    result.with_context(|| format!("the sidecar must run as user {PROXY_UID}"))?
+}
+
+/// Returns whether the VIPs are routed to `lo`, which happens just before the rules are added. Sends nothing.
+pub(crate) fn has_route() -> bool {
+    // The kernel routes a loopback source address to no other interface.
+    let Ok(socket) = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)) else { return false };
+    socket.connect((vip::RANGE.0, INSTALLED_PROBE_PORT)).is_ok()
+}
+
+/// Waits until the pod's sidecar has checked the rules, and its Envoy listens. That can outlast an outage of the zone.
+///
+/// # Errors
+/// Fails on a signal.
+pub async fn wait_for_sidecar() -> Result<()> {
+    let serving = async {
+        while !Stage::Serving.is_announced().context("failed to look for the sidecar")? {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    };
+    Tasks::new().unless_stopped(serving).await?.context("stopped by a signal")?
+}
 
 /// Flags of `higuma install transparent-proxy`, as the injector writes them. Lists are separated by commas.
 #[derive(Debug, Default, Deserialize)]
@@ -112,16 +170,6 @@ impl PodRules {
         add_route().context("failed to add the route for VIPs")?;
         run(&[nft, "-f", "-"], &self.0.script())?;
         Ok(())
-    }
-
-    /// Returns whether connections show that the rules are in effect. Must run as [`PROXY_UID`].
-    pub(crate) async fn are_in_effect(&self) -> bool {
-        let ports = TransparentProxying {
-            redirect_port_inbound: self.0.inbound_port,
-            redirect_port_outbound: self.0.outbound_port,
-            ..TransparentProxying::default()
-        };
-        super::check(&ports, self.0.dns_port).await.is_ok()
     }
 }
 

@@ -53,7 +53,7 @@ impl Stage {
         wait_until(|| Ok(!self.is_announced()? && !self.is_announced()?))
     }
 
-    fn is_announced(self) -> io::Result<bool> {
+    pub(super) fn is_announced(self) -> io::Result<bool> {
         for line in BufReader::new(File::open(SOCKET_TABLE)?).split(b'\n') {
             if String::from_utf8_lossy(&line?).contains(self.prefix()) {
                 return Ok(true);

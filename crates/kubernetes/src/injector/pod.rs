@@ -252,9 +252,9 @@ impl Injection<'_> {
             probes::rewrite(&mut pod, port, waits, self.secret)?
         };
         let mut added =
-            [self.init(original, port, is_gateway), self.sidecar(original, port, &probes)];
+            [self.sidecar(original, port, &probes), self.init(original, port, is_gateway)];
         for patch in &self.patches {
-            for (container, field) in added.iter_mut().zip(["initPatch", "sidecarPatch"]) {
+            for (container, field) in added.iter_mut().zip(["sidecarPatch", "initPatch"]) {
                 let applied = operations(&patch["spec"][field])
                     .and_then(|operations| Ok(json_patch::patch(container, &operations)?));
                 let name = text(&patch["metadata"]["name"]);
@@ -262,7 +262,7 @@ impl Injection<'_> {
             }
         }
         if self.settings.cni {
-            cni::add_settings(&mut pod, &mut added[0])?;
+            cni::add_settings(&mut pod, &mut added[1])?;
         }
         let own = items(&pod["spec"]["initContainers"]).to_vec();
         pod["spec"]["initContainers"] = added.into_iter().chain(own).collect();
@@ -330,12 +330,12 @@ impl Injection<'_> {
         })
     }
 
-    /// Returns the container that redirects traffic, or waits until the CNI plugin has done so.
+    /// Returns the container that redirects traffic, unless the CNI plugin does, and then waits for the sidecar.
     /// The chart's `pod-security.yaml` repeats its command and variables.
     fn init(&self, pod: &Value, probe_port: u16, is_gateway: bool) -> Value {
         let probe_port = probe_port.to_string();
         let excluded = split(annotation(pod, EXCLUDE_INBOUND_PORTS));
-        let variables = [
+        let mut variables = vec![
             ("HIGUMA_PROXY_USER", PROXY_UID.to_string()),
             (
                 "HIGUMA_EXCLUDE_INBOUND_PORTS",
@@ -348,6 +348,7 @@ impl Injection<'_> {
             return self.container(cni::VALIDATION, "cni wait", pod, &variables);
         }
 
+        variables.push(("HIGUMA_AWAIT_SIDECAR", "true".to_owned()));
         let command = "install transparent-proxy --no-persist --redirect-ssh";
         let mut container = self.container(INIT, command, pod, &variables);
         let context = &mut container["securityContext"];
@@ -395,10 +396,10 @@ impl Injection<'_> {
             {"name": "higuma-identity", "mountPath": MOUNT, "readOnly": true},
             {"name": "higuma-state", "mountPath": "/tmp"},
         ]);
-        // The response waits until Envoy is ready. A restart would not help a proxy whose zone is down.
-        container["startupProbe"] = json!({
+        // Keeps the pod unready while a restarted sidecar starts. A startup probe would delay every pod by a second.
+        container["readinessProbe"] = json!({
             "httpGet": {"path": "/started", "port": probe_port},
-            "periodSeconds": 1, "timeoutSeconds": 10, "failureThreshold": 100_000,
+            "periodSeconds": 2, "timeoutSeconds": 10, "failureThreshold": 100_000,
         });
         container
     }

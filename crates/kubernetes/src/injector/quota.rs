@@ -8,6 +8,8 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
+use super::cni::VALIDATION;
+use super::pod::{INIT, SIDECAR};
 use crate::api::{Type, text};
 
 /// A namespace rarely has more than one object of each kind.
@@ -98,9 +100,23 @@ async fn specs(client: &Client, kind: &str, namespace: &str) -> Result<Vec<Spec>
 fn add_limit(pod: &mut Value, resource: &str, limit: &Value) {
     let Some(Value::Array(containers)) = pod.pointer_mut("/spec/initContainers") else { return };
     for container in containers {
-        let is_injected = text(&container["name"]).starts_with("kuma-");
-        if is_injected && container["resources"]["limits"][resource].is_null() {
-            json_patch::merge(container, &json!({"resources": {"limits": {resource: limit}}}));
+        if !container["resources"]["limits"][resource].is_null() {
+            continue;
         }
+
+        let resources = match text(&container["name"]) {
+            SIDECAR => json!({"limits": {resource: limit}}),
+            INIT | VALIDATION => init_resources(resource),
+            _ => continue,
+        };
+        json_patch::merge(container, &json!({"resources": resources}));
+    }
+}
+
+/// The init container runs beside the sidecar, so with the sidecar's limit, a pod would count as two sidecars.
+fn init_resources(resource: &str) -> Value {
+    match resource {
+        "cpu" => json!({"requests": {"cpu": "20m"}, "limits": {"cpu": "200m"}}),
+        _ => json!({"requests": {"memory": "48Mi"}, "limits": {"memory": "64Mi"}}),
     }
 }

@@ -31,7 +31,7 @@ fn sidecar_starts_before_other_init_containers_and_is_added_once() {
     let (pod, warnings) =
         inject(&json!({"spec": {"initContainers": [{"name": "migrate"}]}}), &json!({})).unwrap();
     let names = [0, 1, 2].map(|index| &pod["spec"]["initContainers"][index]["name"]);
-    assert_eq!(names, ["kuma-init", "kuma-sidecar", "migrate"]);
+    assert_eq!(names, ["kuma-sidecar", "kuma-init", "migrate"]);
     assert!(warnings.is_empty());
     assert_eq!(inject(&pod, &json!({})).unwrap().0, pod);
 }
@@ -52,7 +52,7 @@ fn copy_is_injected_like_its_original() {
     let (expected, _) = inject(&json!({}), &container_with_probes()).unwrap();
     let other_port = annotated("kuma.io/application-probe-proxy-port", "9002");
     let (mut earlier, _) = inject(&other_port, &container_with_probes()).unwrap();
-    earlier["spec"]["initContainers"][1]["image"] = "outdated".into();
+    earlier["spec"]["initContainers"][0]["image"] = "outdated".into();
 
     let (copy, _) = inject(&json!({"spec": earlier["spec"]}), &json!({})).unwrap();
     assert_eq!(copy, expected);
@@ -100,7 +100,7 @@ fn probes_go_through_the_agent_and_keep_their_settings() {
         json!({"httpGet": {"port": 9001, "path": "/probes/9RmYlo3pRX6yOCArMwNsTh7L"}, "timeoutSeconds": 2})
     );
     assert_eq!(container["lifecycle"], hook);
-    assert!(pod["spec"]["initContainers"][1]["env"].to_string().contains("/$$(A)"));
+    assert!(pod["spec"]["initContainers"][0]["env"].to_string().contains("/$$(A)"));
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn pod_overrides_the_default_for_denied_connections() {
         json!({"metadata": {"annotations": {"kuma.io/sidecar-env-vars": format!("{NAME}=false")}}});
     for (changes, expected) in [(json!({}), "true"), (opt_out, "false")] {
         let (pod, _) = inject(&changes, &json!({})).unwrap();
-        let variables = pod["spec"]["initContainers"][1]["env"].as_array().unwrap();
+        let variables = pod["spec"]["initContainers"][0]["env"].as_array().unwrap();
         let matching: Vec<_> =
             variables.iter().filter(|variable| variable["name"] == NAME).collect();
         assert_eq!(matching, [&json!({"name": NAME, "value": expected})]);

@@ -145,7 +145,7 @@ async fn check_quota_on_limits(cluster: &Cluster) -> Result<()> {
     let sidecar_limits = async || {
         let create = cluster.sh("kubectl -n team create --dry-run=server -o json -f -");
         let mut admitted = create.stdin(&pod()).json().await?;
-        anyhow::Ok(admitted["spec"]["initContainers"][1]["resources"]["limits"].take())
+        anyhow::Ok(admitted["spec"]["initContainers"][0]["resources"]["limits"].take())
     };
     assert_eq!(sidecar_limits().await?, Value::Null);
 

@@ -175,7 +175,7 @@ impl<'a> Nodes<'a> {
         cluster.wait_for("kubectl -n shop logs early -c kuma-validation", "not redirected").await?;
         self.check_new_plain_pod().await?;
         let status = cluster.run("kubectl -n shop get pod early").await?;
-        ensure!(status.contains("Init:0/2"), "{status}");
+        ensure!(status.contains("Init:1/2"), "{status}");
 
         cluster.run(&format!("kubectl label node {} agent=present", self.second)).await?;
         self.check_is_redirected("early").await?;
