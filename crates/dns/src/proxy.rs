@@ -7,6 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use hickory_proto::op::{Message, MessageType, Metadata, ResponseCode};
 use higuma_model::vip::is_mesh_name;
 use tokio::net::{TcpStream, UdpSocket};
@@ -27,11 +29,11 @@ const ID_BYTES: usize = 2;
 const MAX_CACHE_BYTES: usize = 2 << 20;
 /// Larger than any payload size that clients advertise.
 const MAX_DATAGRAM_BYTES: usize = 8 << 10;
-/// Timeout for one server. glibc waits 5 s for the proxy, which leaves time for a second server.
-const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for the last server. It outlasts glibc's two attempts, because a client repeats a query
+/// How long a server has before the next one is asked too, at most.
+const MAX_HEAD_START: Duration = Duration::from_secs(2);
+/// Timeout for each server. It outlasts glibc's two attempts, because a client repeats a query
 /// that is slow or lost, but may accept a failure.
-const LAST_SERVER_TIMEOUT: Duration = Duration::from_secs(10);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The host's resolver settings.
 #[derive(Debug, Default)]
@@ -40,9 +42,17 @@ pub struct Resolver {
     pub servers: Vec<SocketAddr>,
     /// The domains that clients append to names, in lower case and without outer dots.
     pub search: Vec<String>,
+    /// How long clients wait for one server, if the host sets that.
+    pub timeout: Option<Duration>,
 }
 
 impl Resolver {
+    /// Returns the delay between servers. The proxy stands in for each, so it must reach all within one timeout.
+    fn head_start(&self) -> Duration {
+        let servers = u32::try_from(self.servers.len()).unwrap_or(u32::MAX).max(1);
+        self.timeout.map_or(MAX_HEAD_START, |timeout| MAX_HEAD_START.min(timeout / servers))
+    }
+
     /// Returns whether `name` is a mesh name followed by a search domain. A server with a wildcard
     /// record would otherwise divert calls to that service.
     fn is_expanded(&self, name: &str) -> bool {
@@ -181,28 +191,27 @@ impl DnsProxy {
         Message::from_vec(query).map(|request| self.encode(request, reply)).unwrap_or_default()
     }
 
-    /// Tries each server until one does not fail or refuse, as a stub resolver does.
+    /// Tries each server until one does not fail or refuse, as a stub resolver does. A slow one can still answer
+    /// after the next has been asked.
     async fn forward(&self, query: &[u8], transport: Transport) -> Vec<u8> {
-        let (resolver, mut last) = (self.resolver.borrow().clone(), None);
-        for (index, &server) in resolver.servers.iter().enumerate() {
-            let is_last = index + 1 == resolver.servers.len();
-            let limit = if is_last { LAST_SERVER_TIMEOUT } else { SERVER_TIMEOUT };
-            let exchange = async {
-                match transport {
-                    Transport::Udp => exchange_udp(server, query).await,
-                    Transport::Tcp => exchange_tcp(server, query).await,
-                }
+        let resolver = self.resolver.borrow().clone();
+        let mut servers = resolver.servers.iter();
+        let mut exchanges = FuturesUnordered::new();
+        let mut last = None;
+        loop {
+            if let Some(server) = servers.next() {
+                exchanges.push(exchange(*server, query, transport));
+            }
+
+            let response = match timeout(resolver.head_start(), exchanges.next()).await {
+                Ok(Some(Some(response))) => response,
+                Ok(Some(None)) | Err(_) => continue,
+                Ok(None) => break,
             };
-            match timeout(limit, exchange).await {
-                Ok(Ok(response)) => {
-                    let code = ResponseCode::from_low(response[3] & 0x0f);
-                    last = Some(response);
-                    if !matches!(code, ResponseCode::ServFail | ResponseCode::Refused) {
-                        break;
-                    }
-                }
-                Ok(Err(error)) => tracing::debug!(%server, %error, "DNS forwarding failed"),
-                Err(_) => tracing::debug!(%server, "DNS forwarding timed out"),
+            let code = ResponseCode::from_low(response[3] & 0x0f);
+            last = Some(response);
+            if !matches!(code, ResponseCode::ServFail | ResponseCode::Refused) {
+                break;
             }
         }
         last.inspect(|_| self.counts.count(QueryResult::Forwarded))
@@ -235,6 +244,16 @@ fn is_response_to(response: &[u8], query: &[u8]) -> bool {
     message_type(response) == Some(MessageType::Response) && response[..2] == query[..2]
 }
 
+/// Returns a server's response, or `None` if there is none.
+async fn exchange(server: SocketAddr, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+    let result = match transport {
+        Transport::Udp => timeout(SERVER_TIMEOUT, exchange_udp(server, query)).await,
+        Transport::Tcp => timeout(SERVER_TIMEOUT, exchange_tcp(server, query)).await,
+    };
+    let result = result.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    result.inspect_err(|error| tracing::debug!(%server, %error, "DNS forwarding failed")).ok()
+}
+
 /// Uses a new socket, whose random port makes a response hard to forge.
 async fn exchange_udp(server: SocketAddr, query: &[u8]) -> std::io::Result<Vec<u8>> {
     let any: IpAddr =
@@ -256,4 +275,40 @@ async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> std::io::Result<Vec<u
     let response = tcp::receive(&mut stream).await?;
     let is_valid = is_response_to(&response, query);
     is_valid.then_some(response).ok_or_else(|| std::io::Error::other("malformed response"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn slow_server_can_answer_after_the_next_is_asked() {
+        let first = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let second = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let resolver = Resolver {
+            servers: vec![first.local_addr().unwrap(), second.local_addr().unwrap()],
+            search: Vec::new(),
+            timeout: Some(Duration::from_secs(1)),
+        };
+        assert_eq!(resolver.head_start(), Duration::from_millis(500));
+
+        let proxy = DnsProxy {
+            names: watch::channel(Arc::default()).1,
+            resolver: watch::channel(Arc::new(resolver)).1,
+            counts: QueryCounts::default(),
+            on_unknown: Box::new(|_| {}),
+        };
+        let query = [0; HEADER_BYTES];
+        let mut response = query;
+        response[2] = 0x80;
+
+        let respond = async {
+            let mut buffer = [0; HEADER_BYTES];
+            let (_, client) = first.recv_from(&mut buffer).await.unwrap();
+            second.recv_from(&mut buffer).await.unwrap();
+            first.send_to(&response, client).await.unwrap();
+        };
+        let (forwarded, ()) = tokio::join!(proxy.forward(&query, Transport::Udp), respond);
+        assert_eq!(forwarded, response);
+    }
 }

@@ -19,9 +19,9 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// Metrics are streamed, so this includes the time that the scraper takes to read them.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
 const LISTENER_STATS: &str = "/stats?format=json&filter=^listener_manager\\.(lds\\.update_(success|rejected)|workers_started)$";
-/// Only inbounds terminate TLS.
+/// An inbound's statistics are named after the port of its application.
 const INBOUND_CONNECTION_STATS: &str =
-    "/stats?format=json&usedonly&filter=^http\\..*\\.downstream_cx_ssl_active$";
+    "/stats?format=json&usedonly&filter=^http\\.localhost_[0-9]*\\.downstream_cx_active$";
 const UPSTREAM_CONNECTION_STATS: &str = "/stats?type=Gauges&usedonly&filter=\\.upstream_cx_active$";
 const REJECTION_STATS: &str = "/stats?format=json&type=Counters&usedonly\
     &filter=^listener\\..*\\.downstream_global_cx_overflow$";
@@ -123,9 +123,11 @@ impl Admin {
         Ok(())
     }
 
-    /// Returns whether another proxy has an mTLS connection open to an HTTP inbound.
-    pub(crate) async fn has_http_callers(&self) -> Result<bool, AdminError> {
-        Ok(self.stats(INBOUND_CONNECTION_STATS).await?.stats.iter().any(|stat| stat.value > 0))
+    /// Returns whether a client has a connection open to an HTTP inbound, other than that of the agent's `metrics_port`.
+    pub(crate) async fn has_http_callers(&self, metrics_port: u16) -> Result<bool, AdminError> {
+        let scrapes = format!("http.localhost_{metrics_port}.");
+        let stats = self.stats(INBOUND_CONNECTION_STATS).await?.stats;
+        Ok(stats.iter().any(|stat| stat.value > 0 && !stat.name.starts_with(&scrapes)))
     }
 
     /// Returns how many connections the current listeners have rejected beyond the limit.

@@ -35,7 +35,12 @@ fn parse_resolver(text: &str) -> Resolver {
     servers.extend(servers.is_empty().then_some(SocketAddr::from((Ipv4Addr::LOCALHOST, DNS_PORT))));
     let search = values(&["search", "domain"]).next_back().into_iter().flatten();
     let search = search.map(|domain| domain.trim_matches('.').to_ascii_lowercase());
-    Resolver { servers, search: search.collect() }
+
+    let options = values(&["options"]).flatten();
+    let mut timeouts = options.filter_map(|option| option.strip_prefix("timeout:")?.parse().ok());
+    // glibc waits for at least a second.
+    let timeout = timeouts.next_back().map(|seconds: u64| Duration::from_secs(seconds.max(1)));
+    Resolver { servers, search: search.collect(), timeout }
 }
 
 /// Parses an address, or a link-local one with its interface.
@@ -146,7 +151,7 @@ mod tests {
     fn parses_resolv_conf() {
         let text = "# nameserver 1.1.1.1\nnameserver fe80::1%lo\nnameserver bad\ndomain old\n\
                     nameserver\t10.0.0.1 # own\nsearch A.test. b.test\n";
-        let Resolver { servers, search } = parse_resolver(text);
+        let Resolver { servers, search, .. } = parse_resolver(text);
         assert_eq!(format!("{servers:?}"), "[[fe80::1%1]:53, 10.0.0.1:53]");
         assert_eq!(search, ["a.test", "b.test"]);
         assert_eq!(format!("{:?}", parse_resolver("").servers), "[127.0.0.1:53]");

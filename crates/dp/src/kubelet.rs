@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -121,8 +122,10 @@ struct Kubelet {
     probes: Vec<Probe>,
     http: reqwest::Client,
     readiness: watch::Receiver<Readiness>,
+    has_started: AtomicBool,
     control_plane: ControlPlane,
     admin: Admin,
+    metrics_port: u16,
     /// The body of `POST /drained`.
     proxy: Value,
     drains: Semaphore,
@@ -141,6 +144,7 @@ impl KubeletArgs {
         document: &ProxyDocument,
         control_plane: &ControlPlane,
         admin: &AdminAddress,
+        metrics_address: Option<SocketAddr>,
         (readiness, metrics): (watch::Receiver<Readiness>, &Metrics),
     ) -> Result<Option<HttpServer>> {
         let Some((port, dataplane)) = self.probe_port.zip(document.dataplane()) else {
@@ -161,8 +165,10 @@ impl KubeletArgs {
                 .user_agent("kube-probe/higuma")
                 .build()?,
             readiness: readiness.clone(),
+            has_started: AtomicBool::new(false),
             control_plane: control_plane.clone(),
             admin: Admin::new(admin)?,
+            metrics_port: metrics_address.map_or(0, |address| address.port()),
             proxy: json!({"mesh": document.mesh, "name": document.name}),
             drains: Semaphore::new(MAX_DRAINS),
             poller: Mutex::new(()),
@@ -186,13 +192,17 @@ impl KubeletArgs {
     }
 }
 
-/// Responds as soon as the proxy is ready, so that the pod does not wait for another probe.
+/// Responds as soon as the proxy is ready, so that the pod does not wait for another probe. From then on, it succeeds.
 async fn started(State(kubelet): State<Arc<Kubelet>>) -> (StatusCode, String) {
     let mut readiness = kubelet.readiness.clone();
-    let is_ready = timeout(START_TIMEOUT, readiness.wait_for(Readiness::is_ready))
-        .await
-        .is_ok_and(|it| it.is_ok());
-    let status = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let has_started =
+        |readiness: &Readiness| readiness.is_ready() || kubelet.has_started.load(Ordering::Relaxed);
+
+    let mut status = StatusCode::SERVICE_UNAVAILABLE;
+    if let Ok(Ok(_)) = timeout(START_TIMEOUT, readiness.wait_for(has_started)).await {
+        kubelet.has_started.store(true, Ordering::Relaxed);
+        status = StatusCode::OK;
+    }
     (status, json!(*readiness.borrow()).to_string())
 }
 
@@ -213,10 +223,10 @@ async fn wait_for_drain(kubelet: &Kubelet) {
         }
     };
     drop(timeout(DRAIN_TIMEOUT, confirmed).await);
-    // An ingress pins a connection to this pod, so a caller in another zone uses it until it ends.
+    // A caller in another zone or without a proxy uses its connection until a response ends it.
     let disconnected = async {
         let _poller = kubelet.poller.lock().await;
-        while kubelet.admin.has_http_callers().await != Ok(false) {
+        while kubelet.admin.has_http_callers(kubelet.metrics_port).await != Ok(false) {
             sleep(CALLERS_POLL_INTERVAL).await;
         }
     };

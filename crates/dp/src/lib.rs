@@ -91,12 +91,8 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
             !args.bind_outbounds,
             "a transparent proxy needs no --bind-outbounds: omit it"
         );
-        if args.kubelet.is_in_pod() {
-            let rules = redirect::pod::wait_for_rules(settings, args.dns_port);
-            if higuma_serve::Tasks::new().unless_stopped(rules).await?.is_none() {
-                return Ok(());
-            }
-        } else if reserved_port.is_none() {
+        // A pod gets its rules later.
+        if reserved_port.is_none() && !args.kubelet.is_in_pod() {
             redirect::check(settings, args.dns_port).await?;
         }
         if settings.ip_family_mode == IpFamilyMode::UnSpecified && !dns::has_ipv6() {

@@ -7,8 +7,7 @@ mod metrics;
 
 use std::convert::Infallible;
 use std::io::PipeWriter;
-use std::net::SocketAddr;
-use std::os::unix::net::UnixDatagram;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -138,15 +137,29 @@ pub async fn run_proxy(
     // Serve diagnostics until Envoy exits, so that the shutdown is observable.
     let done = CancellationToken::new();
     log_rotation::start(&agent.admin, &mut tasks, done.clone())?;
-    if let Some(port) = sidecar.dns_port {
-        crate::dns::start(port, agent.names(), &metrics, (&mut tasks, &done))?;
-    }
-    let resolver = host::start_resolver(args.capabilities, &mut tasks, done.clone()).await?;
     let status = (readiness_rx.clone(), &metrics);
-    let probes = sidecar.kubelet.server(&document, &settings.control_plane, &agent.admin, status);
+    let probes = sidecar.kubelet.server(
+        &document,
+        &settings.control_plane,
+        &agent.admin,
+        metrics_addr,
+        status,
+    );
     if let Some(server) = probes.await? {
         tasks.spawn("probes", server.run(done.clone()));
     }
+
+    if let Some(port) = sidecar.dns_port {
+        if let Some(dataplane) = document.dataplane()
+            && let Some(transparent) = dataplane.networking.transparent()
+            && sidecar.kubelet.is_in_pod()
+        {
+            let rules = redirect::pod::wait_for_rules(transparent, port);
+            let Some(()) = tasks.unless_stopped(rules).await? else { return Ok(()) };
+        }
+        crate::dns::start(port, agent.names(), &metrics, (&mut tasks, &done))?;
+    }
+    let resolver = host::start_resolver(args.capabilities, &mut tasks, done.clone()).await?;
     let shutdown_timeout = args.drain_time + SHUTDOWN_STEPS + SHUTDOWN_MARGIN;
     let proxy = Proxy {
         instance: new_instance_id()?,
@@ -202,7 +215,7 @@ struct Proxy {
     metrics: ProxyMetrics,
     stop: CancellationToken,
     /// The socket that announces the [`Stage`] of a transparent proxy.
-    stage: Mutex<Option<UnixDatagram>>,
+    stage: Mutex<Option<UdpSocket>>,
     /// Whether the host has yet to start redirecting traffic to this transparent proxy.
     on_standby: watch::Sender<bool>,
     /// Held until Envoy exits.

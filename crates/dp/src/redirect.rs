@@ -12,7 +12,7 @@ mod stage;
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -147,6 +147,13 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     let mut script = if args.standby { rules.standby_script() } else { rules.script() };
     for server in dns::resolver().servers {
         script += &rules::add_resolver(server.ip());
+        if matches!(server.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local()) && !args.no_dns {
+            notes.push(format!(
+                "warning: queries to the link-local resolver {} cannot be redirected, and it knows no \
+                 mesh names: list another resolver first in /etc/resolv.conf",
+                server.ip()
+            ));
+        }
     }
     let full_script = format!("{script}{}", rules.firewall_script());
     if args.dry_run {
@@ -163,8 +170,15 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
                 .to_owned(),
         );
     }
+    if host::filters_by_owner()? {
+        notes.push(format!(
+            "warning: this host has rules for specific users or groups. The proxy repeats an \
+             application's connections as user {}, so allow that user the same destinations",
+            args.proxy_user
+        ));
+    }
     if args.wait {
-        Stage::Serving.wait_for_start().context(
+        Stage::Serving.wait_for_start(rules.proxy_uid).context(
             "no proxy listens, so nothing was changed: run this command with --standby, then start \
              the proxy and check its log",
         )?;
@@ -240,15 +254,16 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
 
 /// Stops redirecting, so that the table can be removed. Returns notes for the operator.
 fn end_redirection(args: &UninstallArgs) -> Result<Vec<String>> {
-    if args.wait {
-        let left = Stage::Serving.wait_for_end();
+    let proxy_uid = if args.wait { Some(host::proxy_uid()?) } else { None };
+    if let Some(uid) = proxy_uid {
+        let left = Stage::Serving.wait_for_end(uid);
         left.context("the proxy is still in the mesh, so nothing was changed: stop it")?;
     }
     host::nft(&["-f", "-"], &rules::stop_redirecting())?;
 
     let mut notes = vec!["Applications now accept connections without mTLS.".to_owned()];
-    if args.wait {
-        let exited = Stage::Draining.wait_for_end();
+    if let Some(uid) = proxy_uid {
+        let exited = Stage::Draining.wait_for_end(uid);
         exited.context("redirection has ended, but the proxy still drains: repeat this command")?;
     } else {
         notes.push("Stop the proxy if it still runs.".to_owned());

@@ -134,7 +134,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
             .route("/validate", post(validate))
             .route("/labels", post(increment_generation))
             .route("/allowed-services", post(deny_service_names))
-            .route("/pod-mesh", post(check_pod_mesh))
+            .route("/pod-mesh", post(check_pod_update))
             .route("/nesting", post(check_nesting))
             .route("/workload", post(check_workload))
             .layer(middleware::from_fn_with_state(limits::Limits::new(), limits::enforce))
@@ -261,10 +261,11 @@ async fn check_workload(review: Review) -> Review {
     .await
 }
 
-/// The API server calls it when the mesh label of an injected pod changes.
-async fn check_pod_mesh(review: Review) -> Review {
-    respond(review, async |_, pod| {
+/// The API server calls it when an injected pod changes its mesh, or which of its ports bypass the proxy.
+async fn check_pod_update(review: Review) -> Review {
+    respond(review, async |request, pod| {
         pod::check_mesh_label(&pod)?;
+        pod::check_inbound_annotations(&serde_json::to_value(&request.old_object)?, &pod)?;
         Ok((Default::default(), Vec::new()))
     })
     .await

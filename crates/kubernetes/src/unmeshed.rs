@@ -16,6 +16,7 @@ use higuma_model::{Key, Kind, Snapshot, vip};
 
 use crate::cluster::Cluster;
 use crate::objects::{EndpointState, Pod, Service, ServicePort, Slice};
+use crate::rollout::published_services;
 
 /// The unmeshed endpoints that the ports of one namespace share equally. Each takes about 2 KiB in every client.
 const MAX_ENDPOINTS: usize = 2048;
@@ -101,15 +102,20 @@ impl<'a> NamespaceView<'a> {
             let mut ports = Vec::new();
             for port in &service.ports {
                 let (tag, _) = self.cluster.service_tag((self.namespace, name), service, port.port);
-                let mut unmeshed = None;
-                if endpoints.iter().any(|endpoint| endpoint.target(port).is_some()) {
+                let meshes = if endpoints.iter().any(|endpoint| endpoint.target(port).is_some()) {
                     let mut meshes = self.recent_meshes(name, &stored, &tag);
                     meshes.extend(meshes_by_tag.get(&tag).into_iter().flatten().cloned());
                     mixed_ports += usize::from(!meshes.is_empty());
+                    Some(meshes)
+                } else {
+                    self.meshes_after_move(name, &tag)
+                };
 
-                    let protocol = port.protocol.to_owned();
-                    unmeshed = Some(UnmeshedEndpoints { meshes, protocol, groups: Vec::new() });
-                }
+                let unmeshed = meshes.map(|meshes| UnmeshedEndpoints {
+                    meshes,
+                    protocol: port.protocol.to_owned(),
+                    groups: Vec::new(),
+                });
                 ports.push(ClusterServicePort { port: port.port, service: tag, unmeshed });
             }
 
@@ -128,18 +134,85 @@ impl<'a> NamespaceView<'a> {
         let limit = MAX_ENDPOINTS.div_ceil(mixed_ports.max(1));
         for service in &mut services {
             self.add_groups(service, limit);
+            if service.endpoints.is_empty() && self.awaits_inbounds(service.name) {
+                self.keep_stored_endpoints(service);
+            }
         }
         services
     }
 
     /// Returns whether a service tag has its host name in a mesh. It keeps that for an hour after its last instance.
     pub(crate) fn holds_host_name(&self, mesh: &str, tag: &str) -> bool {
-        let Some(hostname) = vip::hostname(tag) else { return false };
-        let Some(stored) = self.snapshot.get(&Key::new(Kind::Vip, "", &hostname)) else {
-            return false;
+        self.meshes_with_host_name(tag).contains(mesh)
+    }
+
+    fn meshes_with_host_name(&self, tag: &str) -> BTreeSet<String> {
+        let key = vip::hostname(tag).map(|hostname| Key::new(Kind::Vip, "", &hostname));
+        let stored = key.and_then(|key| self.snapshot.get(&key));
+        let Some(Ok(vip)) = stored.map(|stored| stored.decode::<Vip>()) else {
+            return BTreeSet::new();
         };
-        let Ok(vip) = stored.decode::<Vip>() else { return false };
-        vip.services.get(mesh).is_some_and(|holder| holder == tag)
+
+        let holders = vip.services.iter().filter(|(_, holder)| *holder == tag);
+        holders.map(|(mesh, _)| mesh.clone()).collect()
+    }
+
+    /// Returns the pods with a proxy that are ready endpoints of a Service, with their names.
+    fn ready_proxies(&self, service: &str) -> Vec<(&'a str, &'a Pod)> {
+        let mut pods = Vec::new();
+        for slice in self.cluster.slices_of(self.namespace, service) {
+            for (name, listed) in &slice.pods {
+                if let Some(pod) = self.cluster.proxy_pod(self.namespace, name)
+                    && listed.state == EndpointState::Ready
+                {
+                    pods.push((&**name, pod));
+                }
+            }
+        }
+        pods
+    }
+
+    /// Returns the meshes of a Service's pods, if another mesh still has its name. To that one, they are unmeshed.
+    fn meshes_after_move(&self, name: &str, tag: &str) -> Option<BTreeSet<String>> {
+        let pods = self.ready_proxies(name);
+        let meshes = BTreeSet::from_iter(pods.iter().map(|(_, pod)| pod.mesh().to_owned()));
+        let has_moved = !meshes.is_empty() && !self.meshes_with_host_name(tag).is_subset(&meshes);
+        has_moved.then_some(meshes)
+    }
+
+    /// Returns whether a Service has only just selected running proxies, so that none of their Dataplanes serves it.
+    fn awaits_inbounds(&self, service: &str) -> bool {
+        let mut has_running_proxy = false;
+        for (name, pod) in self.ready_proxies(service) {
+            let key = Key::new(Kind::Dataplane, pod.mesh(), &format!("{name}.{}", self.namespace));
+            let Some(stored) = self.snapshot.get(&key) else { continue };
+            if published_services(stored).contains(service) {
+                return false;
+            }
+            has_running_proxy |= !stored.is_silent() && !stored.is_starting();
+        }
+        has_running_proxy
+    }
+
+    /// Keeps those of the stored endpoints that are still ready pods without a proxy.
+    fn keep_stored_endpoints(&self, derived: &mut DerivedService<'_>) {
+        let is_current = |address: &SocketAddr| {
+            let pod = self.pods_by_address.get(&address.ip());
+            pod.is_some_and(|pod| pod.is_ready && !pod.has_proxy)
+        };
+
+        for stored in stored_service(self.snapshot, self.namespace, derived.name).ports {
+            let Some(mut unmeshed) = stored.unmeshed else { continue };
+            for group in &mut unmeshed.groups {
+                group.ready.retain(is_current);
+                group.terminating.retain(is_current);
+            }
+
+            let mut ports = derived.spec.ports.iter_mut();
+            if let Some(port) = ports.find(|port| port.service == stored.service) {
+                port.unmeshed = Some(unmeshed);
+            }
+        }
     }
 
     /// Returns whether the store has the MeshService of the Service `name`.

@@ -93,6 +93,9 @@ pub(crate) fn listener(is_inbound: bool, (host, port): (IpAddr, u16)) -> String 
     format!("{}:{host}:{port}", if is_inbound { "inbound" } else { "outbound" })
 }
 
+/// The request header that marks a proxy's health check. A sidecar removes it from its application's requests.
+pub(crate) const HEALTH_CHECK_HEADER: &str = "x-higuma-health-check";
+
 /// Returns the name of the internal listener that inspects the connections redirected to `host`, and of its cluster.
 pub(crate) fn inspection(host: IpAddr) -> &'static str {
     if host.is_ipv4() { "outbound:inspection:ipv4" } else { "outbound:inspection:ipv6" }

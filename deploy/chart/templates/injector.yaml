@@ -119,8 +119,11 @@ webhooks:
     rules: [{apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [UPDATE]}]
     objectSelector: {matchLabels: {higuma.io/proxy: sidecar}}
     matchConditions:
-      - name: changes-mesh
-        expression: object.metadata.?labels[?"kuma.io/mesh"].orValue("") != oldObject.metadata.?labels[?"kuma.io/mesh"].orValue("")
+      - name: changes-injected-settings
+        expression: >-
+          object.metadata.?labels[?"kuma.io/mesh"].orValue("") != oldObject.metadata.?labels[?"kuma.io/mesh"].orValue("")
+          || ["kuma.io/gateway", "traffic.kuma.io/exclude-inbound-ports"].exists(name,
+            object.metadata.?annotations[?name].orValue("") != oldObject.metadata.?annotations[?name].orValue(""))
   # Rejects every request that matches.
   - name: allowed-services.higuma.io
     {{- template "higuma.webhook" }}

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use higuma_kubernetes::{Cluster, Importer, PodError, Target, Watcher};
+use higuma_kubernetes::{Cluster, Importer, POD_UID_LABEL, PodError, Target, Watcher};
 use higuma_model::spec::DataplaneInsight;
 use higuma_model::{Key, Kind, QuotaExceeded, Rejection, Resource, Snapshot, quota_remedy};
 use higuma_rest::{Api, stateful_set};
@@ -72,8 +72,16 @@ pub(crate) async fn follow(
 
 /// Imports objects whenever this replica leads, until the zone stops. It must not wait for [`follow`].
 pub(crate) async fn import(zone: Arc<Zone>, api: Arc<Api>) -> anyhow::Result<()> {
-    zone.stop.run_until_cancelled(async { lead(&zone, started(&zone).await, &api).await }).await;
+    let earlier_pods = pod_uids(&zone.store.snapshot());
+    let leading = async { lead(&zone, started(&zone).await, &api, &earlier_pods).await };
+    zone.stop.run_until_cancelled(leading).await;
     Ok(())
+}
+
+fn pod_uids(snapshot: &Snapshot) -> BTreeSet<String> {
+    let kinds = Kind::ALL.into_iter().filter(|kind| kind.is_proxy());
+    let proxies = kinds.flat_map(|kind| snapshot.of_kind(kind));
+    proxies.filter_map(|proxy| proxy.labels.get(POD_UID_LABEL).cloned()).collect()
 }
 
 /// Waits until the zone has started. Never returns outside Kubernetes.
@@ -354,35 +362,55 @@ fn over_quota_problem(error: &QuotaExceeded) -> String {
     format!("the pod's new Services or labels are rejected: {reason}")
 }
 
-async fn lead(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {
+async fn lead(
+    zone: &Zone,
+    watcher: &Watcher,
+    api: &Api,
+    earlier_pods: &BTreeSet<String>,
+) -> Infallible {
     loop {
         wait_for_leadership(zone, true).await;
         tokio::select! {
             never = Importer::run(watcher, api) => return never,
             never = remove_withdrawn_names(zone, watcher, api) => return never,
-            never = sweep(zone, watcher, api) => return never,
+            never = sweep(zone, watcher, api, earlier_pods) => return never,
             () = wait_for_leadership(zone, false) => {}
         }
     }
 }
 
 /// Removes the disconnected proxies of pods that were deleted or lost their IP, since their addresses will be reused.
-async fn sweep(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {
+///
+/// `earlier_pods` has the UIDs that were stored when this replica started. Its list of pods cannot be too old for those,
+/// so they need not wait until they count as disconnected.
+async fn sweep(
+    zone: &Zone,
+    watcher: &Watcher,
+    api: &Api,
+    earlier_pods: &BTreeSet<String>,
+) -> Infallible {
+    let is_earlier = |proxy: &Resource| {
+        proxy.labels.get(POD_UID_LABEL).is_some_and(|uid| earlier_pods.contains(uid))
+    };
+
     loop {
-        tokio::time::sleep(SWEEP_INTERVAL).await;
         let (snapshot, cluster) = (zone.store.snapshot(), watcher.cluster().borrow().clone());
         let proxies =
             Kind::ALL.into_iter().filter(|it| it.is_proxy()).flat_map(|it| snapshot.of_kind(it));
         let own = proxies.filter(|proxy| proxy.owner == zone.role.owner());
         let gone = own.filter(|proxy| {
             let has_moved = proxy.is_silent() && cluster.has_released_address(proxy);
-            has_moved || (cluster.is_deleted(proxy) && is_offline(proxy, &snapshot))
+            has_moved
+                || (cluster.is_deleted(proxy)
+                    && (is_earlier(proxy) || is_offline(proxy, &snapshot)))
         });
         for proxy in gone.collect::<Vec<_>>() {
             if let Err(error) = api.delete(proxy).await {
                 tracing::warn!(proxy = %proxy.key, %error, "failed to remove the proxy of a deleted pod");
             }
         }
+        drop(snapshot);
+        tokio::time::sleep(SWEEP_INTERVAL).await;
     }
 }
 

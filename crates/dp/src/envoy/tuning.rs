@@ -29,6 +29,8 @@ pub(super) fn overlay(caps_rto: bool, enforcement: Enforcement) -> Value {
     if enforcement.checks_handshake() {
         // A TCP proxy that awaits the handshake then selects its cluster afterwards.
         runtime["envoy.reloadable_features.tcp_proxy_delay_route_selection"] = true.into();
+        // In the same versions, an internal listener that closes a connection would reset it and discard unread data.
+        runtime["envoy.reloadable_features.enable_send_rst_on_user_space_socket"] = false.into();
     }
 
     let layers =

@@ -68,6 +68,28 @@ pub(super) fn forwards_ports() -> Result<bool> {
     Ok(ruleset()?.lines().any(|rule| translates(rule) && !is_local(rule)))
 }
 
+/// Returns whether the rules of another table depend on the user or the group of a socket.
+pub(super) fn filters_by_owner() -> Result<bool> {
+    let mut is_own_table = false;
+    for rule in ruleset()?.lines() {
+        if rule.starts_with("table ") {
+            is_own_table = rule.starts_with("table inet higuma ");
+        } else if !is_own_table
+            && ["skuid", "skgid", "owner"].iter().any(|text| rule.contains(text))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the user that the installed rules exempt.
+pub(super) fn proxy_uid() -> Result<u32> {
+    let rules = nft(&["list", "chain", "inet", "higuma", "guard"], "")?;
+    let uid = rules.split_whitespace().skip_while(|word| *word != "skuid").nth(1);
+    uid.and_then(|uid| uid.parse().ok()).context("the rules name no user: omit --wait")
+}
+
 /// Fails if Kuma's rules are installed.
 pub(super) fn check_no_kuma_rules() -> Result<()> {
     let rules = ruleset()?;

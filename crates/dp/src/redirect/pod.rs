@@ -71,7 +71,7 @@ pub(crate) fn has_route() -> bool {
 /// Fails on a signal.
 pub async fn wait_for_sidecar() -> Result<()> {
     let serving = async {
-        while !Stage::Serving.is_announced().context("failed to look for the sidecar")? {
+        while !Stage::Serving.is_announced(PROXY_UID).context("failed to look for the sidecar")? {
             sleep(POLL_INTERVAL).await;
         }
         Ok(())

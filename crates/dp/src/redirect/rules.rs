@@ -242,14 +242,17 @@ impl Rules {
         rules.push(format!("ip daddr {VIPS} meta l4proto tcp redirect to :{outbound_port}"));
         rules.extend(self.outbound.networks("daddr"));
         let dns = format!("meta l4proto {{ tcp, udp }} th dport 53 redirect to :{dns_port}");
-        for resolver in ["ip daddr @resolvers4", "ip6 daddr @resolvers6"] {
+        // A socket for a link-local address is bound to its interface, and so cannot be redirected to loopback.
+        for resolver in ["ip daddr @resolvers4", "ip6 daddr != fe80::/10 ip6 daddr @resolvers6"] {
             match self.dns {
                 DnsCapture::None => {}
                 DnsCapture::Local => rules.push(format!("{resolver} fib daddr type local {dns}")),
                 DnsCapture::All => rules.push(format!("{resolver} {dns}")),
             }
         }
-        if self.dns != DnsCapture::All {
+        if self.dns == DnsCapture::All {
+            rules.push("ip6 daddr @resolvers6 tcp dport 53 return".to_owned());
+        } else {
             rules.push("tcp dport 53 return".to_owned());
         }
         rules.push("fib daddr type local return".to_owned());

@@ -1,17 +1,16 @@
 //! The stage of a running proxy, for which the installer waits before it changes the rules.
 //!
-//! The agent announces its stage in the name of an abstract Unix socket. Like the rules, that name
-//! belongs to the network namespace. It disappears when the agent exits for any reason.
+//! The agent announces its stage by binding a UDP socket to a loopback address. Like the rules, that socket belongs
+//! to the network namespace. The kernel lists it with its owner, until the agent exits for any reason.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::net::{Ipv4Addr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
-const SOCKET_TABLE: &str = "/proc/net/unix";
+const SOCKET_TABLE: &str = "/proc/net/udp";
 /// Far below any useful drain time, within which the redirection has to end.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Covers an operator who starts or stops the proxy by hand, and a long drain time.
@@ -27,35 +26,38 @@ pub(crate) enum Stage {
 }
 
 impl Stage {
-    fn prefix(self) -> &'static str {
+    fn address(self) -> Ipv4Addr {
         match self {
-            Self::Serving => "higuma-transparent-proxy/serving/",
-            Self::Draining => "higuma-transparent-proxy/draining/",
+            Self::Serving => Ipv4Addr::new(127, 150, 6, 1),
+            Self::Draining => Ipv4Addr::new(127, 150, 6, 2),
         }
     }
 
     /// Announces this stage until the returned socket is dropped.
-    pub(crate) fn announce(self) -> io::Result<UnixDatagram> {
-        // A proxy and its successor can be in the same stage.
-        let suffix = getrandom::u64().map_err(io::Error::other)?;
-        let address = SocketAddr::from_abstract_name(format!("{}{suffix:x}", self.prefix()))?;
-        UnixDatagram::bind_addr(&address)
+    pub(crate) fn announce(self) -> io::Result<UdpSocket> {
+        UdpSocket::bind((self.address(), 0))
     }
 
-    /// Blocks until a proxy is in this stage.
-    pub(super) fn wait_for_start(self) -> Result<()> {
-        wait_until(|| self.is_announced())
+    /// Blocks until a proxy of the user `uid` is in this stage.
+    pub(super) fn wait_for_start(self, uid: u32) -> Result<()> {
+        wait_until(|| self.is_announced(uid))
     }
 
-    /// Blocks until no proxy is in this stage.
-    pub(super) fn wait_for_end(self) -> Result<()> {
+    /// Blocks until no proxy of the user `uid` is in this stage.
+    pub(super) fn wait_for_end(self, uid: u32) -> Result<()> {
         // The table is not a snapshot: one reading can miss a socket while others are closed.
-        wait_until(|| Ok(!self.is_announced()? && !self.is_announced()?))
+        wait_until(|| Ok(!self.is_announced(uid)? && !self.is_announced(uid)?))
     }
 
-    pub(super) fn is_announced(self) -> io::Result<bool> {
-        for line in BufReader::new(File::open(SOCKET_TABLE)?).split(b'\n') {
-            if String::from_utf8_lossy(&line?).contains(self.prefix()) {
+    pub(super) fn is_announced(self, uid: u32) -> io::Result<bool> {
+        let address = format!("{:08X}:", u32::from_ne_bytes(self.address().octets()));
+        for line in BufReader::new(File::open(SOCKET_TABLE)?).lines() {
+            let line = line?;
+            let columns = Vec::from_iter(line.split_whitespace());
+            if let [_, local, _, _, _, _, _, owner, ..] = columns[..]
+                && local.starts_with(&address)
+                && owner.parse() == Ok(uid)
+            {
                 return Ok(true);
             }
         }
@@ -70,4 +72,18 @@ fn wait_until(condition: impl Fn() -> io::Result<bool>) -> Result<()> {
         std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ignores_the_announcements_of_other_users() {
+        let uid = rustix::process::geteuid().as_raw();
+        let _socket = Stage::Draining.announce().unwrap();
+
+        assert!(Stage::Draining.is_announced(uid).unwrap());
+        assert!(!Stage::Draining.is_announced(uid + 1).unwrap());
+    }
 }

@@ -441,6 +441,17 @@ pub(super) fn check_mesh_label(pod: &Value) -> Result<()> {
     Ok(())
 }
 
+/// Rejects a change that callers would follow, although the pod keeps its rules.
+pub(super) fn check_inbound_annotations(old: &Value, new: &Value) -> Result<()> {
+    for name in [GATEWAY, EXCLUDE_INBOUND_PORTS] {
+        ensure!(
+            annotation(old, name) == annotation(new, name),
+            "a running pod cannot change the annotation {name}: set it in its template, and replace the pod"
+        );
+    }
+    Ok(())
+}
+
 /// Parses the operations of a ContainerPatch, whose values are encoded as JSON strings.
 fn operations(list: &Value) -> Result<Vec<json_patch::PatchOperation>> {
     let parse = |(index, operation): (usize, &Value)| {

@@ -124,3 +124,50 @@ fn last_meshed_pod_serves_until_its_unmeshed_replacement_is_stored() {
         assert!(!is_ready(vec![stored_dataplane(), stored(&service, Owner::zone("east"))]));
     }
 }
+
+#[test]
+fn unmeshed_pods_serve_until_their_meshed_replacement_is_stored() {
+    let mixed = mixed_cluster(&[pod(), plain_pod()]);
+    let before = cluster_service(&mut Desired::default(), &mixed, &[stored_dataplane()]);
+    let stored_service = stored(&before, Owner::zone("east"));
+
+    let unselected = Cluster { services: table(&[]), ..cluster() };
+    let proxy = unselected.proxy(&identity(), &key(), &snapshot([]), true).unwrap();
+    let without_inbound = stored(&proxy.document, Owner::zone("east"));
+
+    let switched = Cluster { slices: table(&[slice(true)]), ..mixed };
+    let store = [stored_service.clone(), without_inbound];
+    assert_eq!(cluster_service(&mut Desired::default(), &switched, &store), before);
+
+    let store = [stored_service, stored_dataplane()];
+    assert!(unmeshed(&cluster_service(&mut Desired::default(), &switched, &store)).is_null());
+}
+
+#[test]
+fn mesh_stops_intercepting_a_service_that_has_moved_to_another() {
+    let meshes = |holder: &str| {
+        let vip = json!({"type": "Vip", "name": "api_shop_svc_80.mesh", "address": "240.0.0.1",
+            "services": {holder: "api_shop_svc_80"}});
+        let vip = stored(&Document::parse(vip).unwrap(), Owner::zone("east"));
+        let document = cluster_service(&mut Desired::default(), &cluster(), &[vip]);
+        unmeshed(&document)["meshes"].clone()
+    };
+
+    assert_eq!(meshes("default"), Value::Null);
+    assert_eq!(meshes("former"), json!(["default"]));
+}
+
+#[test]
+fn terminating_pod_is_labeled_while_it_serves() {
+    let mut terminating = pod();
+    terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    let is_labeled = |pod: Value| {
+        let cluster = Cluster { pods: table(&[pod]), ..cluster() };
+        let proxy = cluster.proxy(&identity(), &key(), &snapshot([]), true).unwrap();
+        proxy.document.labels.contains_key(higuma_model::labels::TERMINATING)
+    };
+
+    assert!(is_labeled(ready(terminating.clone())));
+    assert!(!is_labeled(terminating));
+    assert!(!is_labeled(ready(pod())));
+}

@@ -13,6 +13,7 @@ use prost::Message as _;
 
 use super::message::{boolean, duration, header, headers, pack, percent, uint32};
 use super::protocol;
+use crate::names::HEALTH_CHECK_HEADER;
 use crate::plan::ClusterPlan;
 
 /// The value of `grpc.health.v1.HealthCheckResponse.status` for a healthy server.
@@ -27,11 +28,8 @@ pub(super) fn configure(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
         cluster.health_checks = vec![health_check(check, plan)];
         // An instance that leaves must get no more traffic, although it still passes its checks.
         cluster.ignore_health_on_host_removal = true;
-        // Otherwise the cluster would replace its predecessor before any server has passed a check. An egress does
-        // not wait for names, because that would let one mesh's name server delay the others.
-        if plan.mesh.is_none() {
-            cluster.wait_for_warm_on_init = None;
-        }
+        // Otherwise the cluster would replace its predecessor before any server has passed a check.
+        cluster.wait_for_warm_on_init = None;
 
         match &check.probe {
             HealthProbe::Tcp { .. } => {}
@@ -155,6 +153,14 @@ fn health_check(plan: &HealthCheck, cluster: &ClusterPlan) -> core::HealthCheck 
         name: "envoy.health_check.event_sinks.file".to_owned(),
         typed_config: Some(pack(HealthCheckEventFileSink { event_log_path })),
     });
+
+    let mut checker = checker(&plan.probe, cluster);
+    if let HealthChecker::HttpHealthCheck(request) = &mut checker
+        && cluster.uses_eds()
+    {
+        request.request_headers_to_add.push(header(HEALTH_CHECK_HEADER, "true", false));
+    }
+
     core::HealthCheck {
         timeout: duration(plan.timeout),
         interval: duration(plan.interval),
@@ -167,7 +173,7 @@ fn health_check(plan: &HealthCheck, cluster: &ClusterPlan) -> core::HealthCheck 
         reuse_connection: boolean(plan.reuses_connection),
         event_logger: logger.into_iter().collect(),
         always_log_health_check_failures: plan.logs_all_failures,
-        health_checker: Some(checker(&plan.probe, cluster)),
+        health_checker: Some(checker),
         ..Default::default()
     }
 }

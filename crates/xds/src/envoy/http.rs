@@ -3,7 +3,7 @@
 use envoy_types::pb::envoy::config::core::v3::{Http2ProtocolOptions, TypedExtensionConfig};
 use envoy_types::pb::envoy::config::listener::v3::Filter;
 use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
-use envoy_types::pb::envoy::extensions::filters::http::lua::v3::Lua;
+use envoy_types::pb::envoy::extensions::filters::http::lua::v3::{Lua, LuaPerRoute, lua_per_route};
 use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::Rbac;
 use envoy_types::pb::envoy::extensions::filters::http::router::v3::Router;
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3 as hcm;
@@ -32,6 +32,7 @@ const MIN_WINDOW_BYTES: u32 = 65_535;
 /// A header that no client is expected to send.
 const ORIGIN_HEADER: &str = "x-higuma-origin";
 
+const LUA_FILTER: &str = "envoy.filters.http.lua";
 pub(super) const RBAC_FILTER: &str = "envoy.filters.http.rbac";
 
 /// Builds the connection manager of an inbound or outbound. With `mtls`, the RBAC filter denies
@@ -131,7 +132,17 @@ fn drain_after_undelivered() -> hcm::HttpFilter {
          response:streamInfo():drainConnectionUponCompletion()\n  end\nend\n"
     );
     let lua = Lua { default_source_code: Some(inline_text(code)), ..Default::default() };
-    http_filter("envoy.filters.http.lua", pack(lua))
+    http_filter(LUA_FILTER, pack(lua))
+}
+
+/// Returns the configuration with which a virtual host makes that filter drain every connection. Unlike a change of
+/// the listener, it closes no connection that still has streams.
+pub(super) fn drain_after_every_response() -> (String, Any) {
+    let code = "function envoy_on_response(response)\n  \
+                response:streamInfo():drainConnectionUponCompletion()\nend\n";
+    let source = lua_per_route::Override::SourceCode(inline_text(code.to_owned()));
+    let config = LuaPerRoute { r#override: Some(source), ..Default::default() };
+    (LUA_FILTER.to_owned(), pack(config))
 }
 
 /// Builds the base connection manager. `chains` adds the policy's timeouts.

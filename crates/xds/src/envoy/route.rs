@@ -7,16 +7,16 @@ use envoy_types::pb::envoy::config::core::v3 as core;
 use envoy_types::pb::envoy::config::route::v3 as pb;
 use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::{Rbac, RbacPerRoute};
 use envoy_types::pb::envoy::r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher};
-use envoy_types::pb::google::protobuf::{BoolValue, UInt64Value};
+use envoy_types::pb::google::protobuf::{Any, BoolValue, UInt64Value};
 use higuma_policy::Destination;
 use higuma_policy::plan::{
-    Action, Backend, Forward, HashPolicy, HashSource, HostRewrite, Limit, Mirror, PathMatch,
-    PathRewrite, RETRY_POLICY_HEADER, Redirect, RegexReplace, RequestMatch, RequestTimeouts,
-    RetryRule, RoutePlan,
+    Action, Backend, Forward, HashPolicy, HashSource, HeaderMatch, HostRewrite, Limit, Mirror,
+    PathMatch, PathRewrite, RETRY_POLICY_HEADER, Redirect, RegexReplace, RequestMatch,
+    RequestTimeouts, RetryRule, RoutePlan, ValueMatch,
 };
 use prost::Message as _;
 
-use super::http::RBAC_FILTER;
+use super::http::{self, RBAC_FILTER};
 use super::message::{
     duration, field, header, header_matcher, headers, inline_text, map_field, pack, string_matcher,
     uint32, unless_default,
@@ -79,6 +79,15 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
         ..Default::default()
     };
     let mut filters = limits::requests(&plan.limits, plan.authorization.is_some());
+    let mut health_checks = Vec::new();
+    if let Some(default) = routes.last()
+        && (!filters.is_empty() || plan.routes.iter().any(|route| !route.faults.is_empty()))
+    {
+        health_checks = health_check_route(default, &filters);
+    }
+    if plan.drains_connections {
+        filters.push(http::drain_after_every_response());
+    }
     if let Some(RbacRules { rules, shadow }) = plan.authorization.as_ref().map(rbac::build_rules) {
         let rbac = Some(Rbac { rules: Some(rules), shadow_rules: shadow, ..Default::default() });
         filters.push((RBAC_FILTER.to_owned(), pack(RbacPerRoute { rbac })));
@@ -90,7 +99,20 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
                 .concat(),
         )
     });
-    [host.encode_to_vec(), routes.collect(), map_field(HOST_FILTERS, &filters)].concat()
+    [host.encode_to_vec(), health_checks, routes.collect(), map_field(HOST_FILTERS, &filters)]
+        .concat()
+}
+
+/// Encodes a copy of the default route for health checks. It has no faults, and its own token buckets, so that checks
+/// and calls cannot use up each other's rate limits. Exempting checks would let a client that forges them evade all limits.
+fn health_check_route(default: &pb::Route, rate_limits: &[(String, Any)]) -> Vec<u8> {
+    let mut route = default.clone();
+    let is_check = HeaderMatch::new(names::HEALTH_CHECK_HEADER, ValueMatch::Present);
+    route.r#match.get_or_insert_default().headers.push(header_matcher(&is_check));
+
+    let mut encoded = route.encode_to_vec();
+    encoded.extend(map_field(ROUTE_FILTERS, rate_limits));
+    field(ROUTES, &encoded)
 }
 
 /// Removes and returns the retry policy of several routes, if all have the same. It is most of a

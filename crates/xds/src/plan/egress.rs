@@ -698,6 +698,7 @@ impl Egress<'_> {
             limits: std::mem::take(&mut inbound.request_limits),
             authorization: Some(mtls.clone()),
             rewrites_host: true,
+            drains_connections: false,
             add_to_requests: None,
             remove_from_requests: PRIVATE_HEADERS,
             remove_from_responses: &[UNDELIVERED_HEADER],

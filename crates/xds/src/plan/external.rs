@@ -17,7 +17,7 @@ use crate::world::{External, Service, ServiceFacts};
 
 /// Request headers that describe the mesh, and must not leave it.
 pub(crate) const PRIVATE_HEADERS: &[&str] =
-    &[TAGS_HEADER, RETRY_POLICY_HEADER, "x-forwarded-client-cert"];
+    &[TAGS_HEADER, RETRY_POLICY_HEADER, names::HEALTH_CHECK_HEADER, "x-forwarded-client-cert"];
 
 /// A server outside the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

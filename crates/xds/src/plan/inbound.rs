@@ -18,7 +18,8 @@ use crate::cache::Shared;
 use crate::names;
 use crate::proxy::Problem;
 
-const PROXY_REQUEST_HEADERS: &[&str] = &[TAGS_HEADER, RETRY_POLICY_HEADER];
+const PROXY_REQUEST_HEADERS: &[&str] =
+    &[TAGS_HEADER, RETRY_POLICY_HEADER, names::HEALTH_CHECK_HEADER];
 
 /// A local server that a listener forwards to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,6 +123,13 @@ impl Sidecar<'_> {
         applications
     }
 
+    /// Returns whether an address has inbounds, of which none is ready.
+    fn is_out_of_service(&self, (_, port): Address) -> bool {
+        let inbounds = self.dataplane.networking.inbound.iter();
+        let mut on_port = inbounds.filter(|inbound| inbound.port == port).peekable();
+        on_port.peek().is_some() && !on_port.any(Inbound::is_ready)
+    }
+
     pub(super) fn application_cluster(
         &self,
         Application { address, protocol }: Application,
@@ -177,6 +185,7 @@ impl Sidecar<'_> {
                 routes: routes(&inbound.route, &plan, mtls.is_some()),
                 limits: std::mem::take(&mut plan.request_limits),
                 rewrites_host: false,
+                drains_connections: self.is_out_of_service(inbound.address),
                 add_to_requests: None,
                 authorization: mtls.clone(),
                 remove_from_requests: PROXY_REQUEST_HEADERS,

@@ -621,7 +621,11 @@ impl Sidecar<'_> {
                 .filter(|_| !external.is_direct())
                 .map(|tags| HeaderUpdate::new(TAGS_HEADER, tags, false)),
             rewrites_host: external.is_direct(),
-            remove_from_requests: if external.is_direct() { PRIVATE_HEADERS } else { &[] },
+            remove_from_requests: if external.is_direct() {
+                PRIVATE_HEADERS
+            } else {
+                &[names::HEALTH_CHECK_HEADER]
+            },
             remove_from_responses: &[UNDELIVERED_HEADER],
             ..RouteTable::default()
         });

@@ -261,6 +261,8 @@ pub(crate) struct RouteTable {
     pub(crate) limits: Vec<(Client, Option<RequestLimit>)>,
     /// Whether a request to a server with a DNS name gets that as its host, unless its route sets one.
     pub(crate) rewrites_host: bool,
+    /// Whether each response asks its client to reconnect, and so to choose another instance.
+    pub(crate) drains_connections: bool,
     /// Headers that only proxies exchange.
     pub(crate) add_to_requests: Option<HeaderUpdate>,
     pub(crate) remove_from_requests: &'static [&'static str],

@@ -147,8 +147,10 @@ impl Service {
                 tags: tags.clone(),
                 ready: true,
                 silent: false,
+                terminating: false,
             };
-            let last_resort = |address: &SocketAddr| Instance { silent: true, ..ready(address) };
+            let last_resort =
+                |address: &SocketAddr| Instance { terminating: true, ..ready(address) };
 
             let terminating = group.terminating.iter().map(last_resort);
             for endpoint in group.ready.iter().map(ready).chain(terminating) {

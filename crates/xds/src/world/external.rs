@@ -399,6 +399,7 @@ pub(super) fn add_egresses(
                 tags: Arc::new(external.tags.clone()),
                 ready: true,
                 silent: egress.is_last_resort,
+                terminating: false,
             };
             members.insert((external.key.clone(), index), instance);
         }

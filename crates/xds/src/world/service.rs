@@ -53,6 +53,14 @@ pub(crate) struct Instance {
     pub(crate) ready: bool,
     /// Its proxy lost contact with the control plane, and may or may not be running.
     pub(crate) silent: bool,
+    /// Whether its pod is terminating, but still serves. The sidecars of this zone try it last.
+    pub(crate) terminating: bool,
+}
+
+impl Instance {
+    pub(super) fn is_last_resort(&self) -> bool {
+        self.silent || self.terminating
+    }
 }
 
 /// A service's tag sets and instance counts behind one ingress of another zone.

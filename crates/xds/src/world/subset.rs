@@ -292,8 +292,12 @@ pub(super) fn instances<'a>(
     let mut by_address = Instances::new();
     for instance in selected {
         let addr = (instance.address, instance.port);
-        match by_address.get(&addr).filter(|other| !other.silent).map(|other| &other.dataplane) {
-            Some(_) if instance.silent => {}
+        match by_address
+            .get(&addr)
+            .filter(|other| !other.is_last_resort())
+            .map(|other| &other.dataplane)
+        {
+            Some(_) if instance.is_last_resort() => {}
             Some(other) if *other != instance.dataplane && problems.len() >= MAX_PROBLEMS => {}
             Some(other) if *other != instance.dataplane => problems.push(Problem::new(
                 &instance.dataplane,
@@ -311,11 +315,11 @@ pub(super) fn instances<'a>(
     by_address
 }
 
-/// Groups local instances by priority. Silent ones are degraded and come last.
+/// Groups local instances by priority. Silent and terminating ones are degraded and come last.
 pub(super) fn local_endpoints(service: &Service, local: &Instances, weight: u64) -> Localities {
     let mut localities = Localities::new();
     for (&(address, port), instance) in local {
-        let degraded = instance.silent;
+        let degraded = instance.is_last_resort();
         let locality =
             (if degraded { LAST_RESORT } else { PRIMARY }, service.settings.zone.clone());
         localities.entry(locality).or_default().push(Endpoint { address, port, weight, degraded });
@@ -398,8 +402,9 @@ fn endpoints(
     unmeshed: &[&Arc<Instance>],
     problems: &mut Vec<Problem>,
 ) -> Localities {
-    let ready = service.members.instances.values().filter(|instance| instance.ready);
-    let meshed = ready.filter(|instance| includes(&instance.tags, tags));
+    let all = service.members.instances.values();
+    let serving = all.filter(|instance| instance.ready || instance.terminating);
+    let meshed = serving.filter(|instance| includes(&instance.tags, tags));
     let local = instances(service, meshed.chain(unmeshed.iter().copied()), problems);
     let matching = matching_sets(service, tags);
     let (remote, scale) = remote_localities(service, tags, &matching, preference, &local, problems);
@@ -459,7 +464,7 @@ fn remote_localities(
         None => Some(if service.settings.locality_aware { FAILOVER } else { PRIMARY }),
     };
     zones.retain(|name, _| priority(name).is_some());
-    if local.values().any(|instance| !instance.silent)
+    if local.values().any(|instance| !instance.is_last_resort())
         || zones.values().any(|zone| zone.status.is_normal() && zone.confirmed() > 0)
     {
         zones.retain(|_, zone| !zone.status.draining);

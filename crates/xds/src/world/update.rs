@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use higuma_meter::Limits;
-use higuma_model::spec::{Dataplane, Mesh, MtlsProgress};
+use higuma_model::spec::{Dataplane, Inbound, Mesh, MtlsProgress};
 use higuma_model::spec::{Vip, ZONE_TAG, ZoneIngress, ZoneStatus};
 use higuma_model::vip::is_mesh_name;
-use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError};
+use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError, labels};
 use higuma_policy::NAMESPACE_LABEL;
 
 use super::address::rank;
@@ -398,7 +398,19 @@ impl World {
             let port = inbound.port;
             let ready = inbound.is_ready() && !resource.is_starting();
             let service_port = inbound.application_port();
-            let instance = Instance { dataplane, address, port, service_port, tags, ready, silent };
+            let terminating = !inbound.is_ready()
+                && port != Inbound::UNUSED_PORT
+                && resource.labels.contains_key(labels::TERMINATING);
+            let instance = Instance {
+                dataplane,
+                address,
+                port,
+                service_port,
+                tags,
+                ready,
+                silent,
+                terminating,
+            };
             let (world, id) = (self.meshes.entry(mesh.clone()).or_default(), (key.clone(), index));
             for port in world.ports_of(&id, &instance) {
                 if let Err(error) = world.join_port(&port, &id, &instance) {

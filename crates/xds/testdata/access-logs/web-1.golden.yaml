@@ -395,6 +395,8 @@ listeners:
 routes:
   "outbound:api":
     name: outbound:api
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:

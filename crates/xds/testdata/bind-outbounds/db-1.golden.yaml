@@ -849,6 +849,8 @@ listeners:
 routes:
   "outbound:Api":
     name: outbound:Api
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -917,6 +919,8 @@ routes:
           timeout: 0s
   "outbound:far":
     name: outbound:far
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -985,6 +989,8 @@ routes:
           timeout: 0s
   "outbound:web":
     name: outbound:web
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:

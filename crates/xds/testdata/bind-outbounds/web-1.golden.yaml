@@ -1247,6 +1247,7 @@ routes:
     requestHeadersToRemove:
     - x-kuma-tags
     - x-higuma-retry-policy
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -1288,6 +1289,8 @@ routes:
             rules: {}
   "outbound:Api":
     name: outbound:Api
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -1356,6 +1359,8 @@ routes:
           timeout: 0s
   "outbound:api":
     name: outbound:api
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -1424,6 +1429,8 @@ routes:
           timeout: 0s
   "outbound:api|63acdb7eb64af305282f9beb816b942a":
     name: outbound:api|63acdb7eb64af305282f9beb816b942a
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -1492,6 +1499,8 @@ routes:
           timeout: 0s
   "outbound:far":
     name: outbound:far
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -1560,6 +1569,8 @@ routes:
           timeout: 0s
   "outbound:web":
     name: outbound:web
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:

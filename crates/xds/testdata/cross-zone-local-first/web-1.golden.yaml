@@ -894,6 +894,7 @@ routes:
     requestHeadersToRemove:
     - x-kuma-tags
     - x-higuma-retry-policy
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -941,6 +942,8 @@ routes:
                   - any: true
   "outbound:api":
     name: outbound:api
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -1009,6 +1012,8 @@ routes:
           timeout: 0s
   "outbound:api|63acdb7eb64af305282f9beb816b942a":
     name: outbound:api|63acdb7eb64af305282f9beb816b942a
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:

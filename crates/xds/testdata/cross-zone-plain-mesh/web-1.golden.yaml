@@ -683,6 +683,7 @@ routes:
     requestHeadersToRemove:
     - x-kuma-tags
     - x-higuma-retry-policy
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -719,6 +720,8 @@ routes:
           timeout: 0s
   "outbound:api":
     name: outbound:api
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -787,6 +790,8 @@ routes:
           timeout: 0s
   "outbound:api|63acdb7eb64af305282f9beb816b942a":
     name: outbound:api|63acdb7eb64af305282f9beb816b942a
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:

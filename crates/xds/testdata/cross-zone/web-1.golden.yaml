@@ -892,6 +892,7 @@ routes:
     requestHeadersToRemove:
     - x-kuma-tags
     - x-higuma-retry-policy
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -939,6 +940,8 @@ routes:
                   - any: true
   "outbound:api":
     name: outbound:api
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -1007,6 +1010,8 @@ routes:
           timeout: 0s
   "outbound:api|63acdb7eb64af305282f9beb816b942a":
     name: outbound:api|63acdb7eb64af305282f9beb816b942a
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:

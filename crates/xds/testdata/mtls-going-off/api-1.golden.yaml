@@ -565,6 +565,7 @@ routes:
     requestHeadersToRemove:
     - x-kuma-tags
     - x-higuma-retry-policy
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -606,6 +607,8 @@ routes:
             rules: {}
   "outbound:api":
     name: outbound:api
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:

@@ -450,6 +450,7 @@ routes:
     requestHeadersToRemove:
     - x-kuma-tags
     - x-higuma-retry-policy
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -497,6 +498,8 @@ routes:
                   - any: true
   "outbound:api":
     name: outbound:api
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:

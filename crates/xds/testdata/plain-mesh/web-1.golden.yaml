@@ -467,6 +467,7 @@ routes:
     requestHeadersToRemove:
     - x-kuma-tags
     - x-higuma-retry-policy
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -503,6 +504,8 @@ routes:
           timeout: 0s
   "outbound:api":
     name: outbound:api
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:

@@ -662,6 +662,8 @@ listeners:
 routes:
   "outbound:api":
     name: outbound:api
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -743,6 +745,8 @@ routes:
           timeout: 0s
   "outbound:rpc":
     name: outbound:rpc
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:

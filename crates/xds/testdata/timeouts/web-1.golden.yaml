@@ -470,6 +470,7 @@ routes:
     requestHeadersToRemove:
     - x-kuma-tags
     - x-higuma-retry-policy
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -506,6 +507,8 @@ routes:
           timeout: 0s
   "outbound:api":
     name: outbound:api
+    requestHeadersToRemove:
+    - x-higuma-health-check
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:

@@ -121,6 +121,32 @@
       {interval: 1s, timeout: 5s, unhealthyThreshold: 1, healthyThreshold: 1, failTrafficOnPanic: true, http: {path: /, expectedStatuses: [204]}}
   changes: *unhealthy
 
+- name: health checks get no faults
+  given:
+  - type: MeshFaultInjection
+    spec: {targetRef: *admin, rules: [{default: {http: [{abort: {httpStatus: 418, percentage: 100}}]}}]}
+  policies:
+  - &checks
+    type: MeshHealthCheck
+    spec:
+      targetRef: *web
+      to:
+      - {targetRef: *audit, default: {unhealthyThreshold: 1, failTrafficOnPanic: true, http: {path: /, expectedStatuses: [204]}}}
+      - {targetRef: *admin, default: {unhealthyThreshold: 1, failTrafficOnPanic: true, http: {path: /}}}
+  changes: *unhealthy
+  keeps:
+  - {call: web admin, expect: status=418}
+  - {call: web admin, headers: {x-higuma-health-check: 'true'}, expect: status=418}
+
+- name: health checks use up no rate limit
+  policies:
+  - type: MeshRateLimit
+    spec: {targetRef: *admin, rules: [{default: {local: {http: {requestRate: {num: 5, interval: 1h}}}}}]}
+  - *checks
+  changes: *unhealthy
+  keeps:
+  - {call: web admin, times: 5, expect: status=200}
+
 - name: a TCP health check sends its request and matches the response
   policies:
   - type: MeshHealthCheck

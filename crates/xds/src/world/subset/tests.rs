@@ -123,6 +123,28 @@ fn silent_proxies_are_tried_last() {
 }
 
 #[test]
+fn terminating_pods_are_tried_last() {
+    let unready = || {
+        let mut proxy = instance();
+        let mut spec: serde_json::Value = proxy.spec.json().unwrap().parse().unwrap();
+        spec["networking"]["inbound"][0]["health"] = serde_json::json!({"ready": false});
+        proxy.spec = higuma_model::Spec::Json(spec.to_string().into());
+        proxy
+    };
+    let mut terminating = unready();
+    terminating.labels.insert(labels::TERMINATING.to_owned(), "true".to_owned());
+
+    for (resources, expected) in [
+        (vec![unready(), api_ingress("west", 1)], "0 west"),
+        (vec![terminating.clone(), api_ingress("west", 1)], "0 west, 1 east?"),
+        (vec![terminating], "0 east?"),
+    ] {
+        let state = snapshot([test_mesh(false)].into_iter().chain(resources));
+        assert_eq!(localities(&World::new("east", Loopback::Denied, &state)), expected);
+    }
+}
+
+#[test]
 fn starting_and_silent_egresses_are_tried_last() {
     struct Case {
         /// The label of each egress, if it has one.

@@ -92,6 +92,8 @@
   - {run: 'web status https://any.example.org', expect: output=200}
   - {run: 'web status https://192.0.2.10:8443', expect: output=200}
   - {run: web status plain.example.com, expect: output=200}
+  - {run: 'web get --header Connection:close plain.example.com', expect: output=plain.example.com exit=0}
+  - {run: web get --http1.0 plain.example.com, expect: output=plain.example.com exit=0}
   - {run: 'web status --http2-prior-knowledge any.example.org:4317', expect: output=200}
   - {run: 'web head -c 5000000 /dev/zero | status --data-binary @- https://any.example.org', expect: output=200}
 

@@ -138,6 +138,10 @@ async fn check_mesh_label(cluster: &Cluster) -> Result<()> {
         .sh(&format!("{label} kuma.io/mesh=other"))
         .fails(1, "cannot leave mesh default")
         .await?;
+    cluster
+        .sh("kubectl -n team annotate pod app traffic.kuma.io/exclude-inbound-ports=80")
+        .fails(1, "cannot change the annotation")
+        .await?;
     cluster.run(&format!("{label} version=2; kubectl -n team delete pod app")).await.map(drop)
 }
 

@@ -177,6 +177,7 @@ async fn follow_guide(namespace: &Namespace<'_>, clients: &Clients) -> Result<()
     let keep_alive = Load::start_at("meshed", &clients.meshed.endpoint((abrupt, HTTP_PORT)));
     namespace.run_guide("1. Allow its callers").await?;
     let outside = Calls::start("unmeshed", &unmeshed).await?;
+    let outside_keep_alive = Load::start_at("unmeshed", &unmeshed[0]);
     namespace.run_guide("Remove an application").await?;
     assert_eq!(namespace.count_sidecars().await?, 0);
     inside.check().await.context("while leaving")?;
@@ -186,6 +187,7 @@ async fn follow_guide(namespace: &Namespace<'_>, clients: &Clients) -> Result<()
     inside.finish().await.context("after leaving")?;
     outside.finish().await.context("while leaving")?;
     keep_alive.finish().await?;
+    outside_keep_alive.finish().await?;
     namespace.delete().await
 }
 

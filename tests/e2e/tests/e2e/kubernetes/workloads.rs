@@ -113,7 +113,8 @@ async fn check_constraints(cluster: &Cluster) -> Result<()> {
 
     cluster.run("kubectl -n shop label pods -l app=web team=admin").await?;
     cluster.wait_for(&format!("! {HIGUMA} check"), "new Services or labels are rejected").await?;
-    let headers = cluster.run(&call("web", "api/?headers")).await?;
+    // The gateway shares the name `billing`, and so gets some of these calls.
+    let headers = cluster.wait_for(&call("web", "api/?headers"), "api-pod").await?;
     ensure!(
         headers.contains("kuma://role/client") && !headers.contains("kuma://team/admin"),
         "{headers}"
