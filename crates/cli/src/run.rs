@@ -90,14 +90,19 @@ async fn install(command: InstallCommand) -> Result<(), Failure> {
     match command {
         InstallCommand::ControlPlane(args) => crate::install::control_plane(&args),
         InstallCommand::Crds => output::print(higuma_kubernetes::crds().trim_end()),
-        InstallCommand::TransparentProxy(args) => {
-            report(redirect::install(&args)?)?;
-            if args.await_sidecar {
-                redirect::wait_for_sidecar().await?;
-            }
-            Ok(())
-        }
+        InstallCommand::TransparentProxy(args) if args.await_sidecar => start_pod(&args).await,
+        InstallCommand::TransparentProxy(args) => report(redirect::install(&args)?),
     }
+}
+
+/// Handles signals from the start, because the first process of a container would ignore them.
+async fn start_pod(args: &redirect::InstallArgs) -> Result<(), Failure> {
+    let start = async {
+        report(redirect::install(args)?)?;
+        Ok(redirect::wait_for_sidecar().await?)
+    };
+    let result = higuma_serve::Tasks::new().unless_stopped(start).await?;
+    result.unwrap_or_else(|| Err(Failure::error("stopped by a signal")))
 }
 
 fn report(outcome: redirect::Outcome) -> Result<(), Failure> {

@@ -22,6 +22,9 @@ const LISTENER_STATS: &str = "/stats?format=json&filter=^listener_manager\\.(lds
 /// An inbound's statistics are named after the port of its application.
 const INBOUND_CONNECTION_STATS: &str =
     "/stats?format=json&usedonly&filter=^http\\.localhost_[0-9]*\\.downstream_cx_active$";
+/// These count the requests and TCP connections in progress, and the data that clients have yet to receive.
+const WORK_STATS: &str = "/stats?type=Gauges&usedonly\
+    &filter=\\.(upstream_rq_(pending_)?active|downstream_cx_tx_bytes_buffered|pending_send_bytes)$";
 const UPSTREAM_CONNECTION_STATS: &str = "/stats?type=Gauges&usedonly&filter=\\.upstream_cx_active$";
 const REJECTION_STATS: &str = "/stats?format=json&type=Counters&usedonly\
     &filter=^listener\\..*\\.downstream_global_cx_overflow$";
@@ -128,6 +131,15 @@ impl Admin {
         let scrapes = format!("http.localhost_{metrics_port}.");
         let stats = self.stats(INBOUND_CONNECTION_STATS).await?.stats;
         Ok(stats.iter().any(|stat| stat.value > 0 && !stat.name.starts_with(&scrapes)))
+    }
+
+    /// Returns whether Envoy has nothing left to forward. It may still have HTTP connections without requests.
+    pub(crate) async fn is_idle(&self) -> Result<bool, AdminError> {
+        let page = self.page(WORK_STATS, MAX_CLUSTER_STATS_BYTES).await?;
+        let is_own = |line: &str| {
+            line.starts_with("http.admin.") || line.starts_with("cluster.control-plane")
+        };
+        Ok(page.lines().all(|line| line.ends_with(": 0") || is_own(line)))
     }
 
     /// Returns how many connections the current listeners have rejected beyond the limit.

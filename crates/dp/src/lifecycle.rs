@@ -18,6 +18,7 @@ use higuma_api::enforcement::Enforcement;
 use higuma_model::Kind;
 use higuma_serve::{HttpServer, Metrics, Readiness, Tasks, diagnostics, listen};
 use serde_json::Value;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -108,6 +109,10 @@ pub async fn run_proxy(
     launcher: Launcher,
     sidecar: Sidecar,
 ) -> anyhow::Result<()> {
+    // The first process of a container ignores a signal for which it has no handler yet.
+    let pod_deletion = sidecar.kubelet.is_in_pod().then(|| signal(SignalKind::terminate()));
+    let pod_deletion = pod_deletion.transpose().context("failed to handle SIGTERM")?;
+
     let settings = Settings::new(&args, &document)?;
     let binary = Binary::find(args.envoy.as_deref()).await?;
     let listener = bind_diagnostics(&args, &settings).await?;
@@ -152,10 +157,13 @@ pub async fn run_proxy(
     if let Some(port) = sidecar.dns_port {
         if let Some(dataplane) = document.dataplane()
             && let Some(transparent) = dataplane.networking.transparent()
-            && sidecar.kubelet.is_in_pod()
+            && let Some(mut deletion) = pod_deletion
         {
-            let rules = redirect::pod::wait_for_rules(transparent, port);
-            let Some(()) = tasks.unless_stopped(rules).await? else { return Ok(()) };
+            tokio::select! {
+                biased;
+                _ = deletion.recv() => return Ok(()),
+                () = redirect::pod::wait_for_rules(transparent, port) => {}
+            }
         }
         crate::dns::start(port, agent.names(), &metrics, (&mut tasks, &done))?;
     }
@@ -456,11 +464,28 @@ impl Proxy {
         if self.sidecar.dns_port.is_some() {
             self.announce(Stage::Draining);
         }
-        envoy.drain(self.args.drain_time).await;
+        tokio::select! {
+            () = envoy.drain(self.args.drain_time) => {}
+            () = self.wait_for_stranded_callers(), if self.sidecar.kubelet.is_in_pod() => {
+                tracing::info!("closing the idle connections to the application, which has exited");
+            }
+        }
         let status = envoy.stop().await.context("failed to stop Envoy")?;
         self.metrics.up.set(0);
         tracing::info!(%status, "Envoy stopped");
         Ok(())
+    }
+
+    /// Waits until only idle HTTP connections remain. The kubelet stops a sidecar after its application, so their next
+    /// request would get a 503. Once they are closed, their clients connect to another pod.
+    async fn wait_for_stranded_callers(&self) {
+        let Ok(admin) = Admin::new(&self.agent.admin) else { return std::future::pending().await };
+        let metrics_port = self.metrics_addr.map_or(0, |address| address.port());
+        while admin.has_http_callers(metrics_port).await != Ok(true)
+            || admin.is_idle().await != Ok(true)
+        {
+            tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
+        }
     }
 
     fn set_not_ready(&self, reason: impl Into<String>) {

@@ -164,9 +164,16 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     host::check_no_kuma_rules()?;
     if rules.redirects_inbound && host::forwards_ports()? {
         notes.push(
-            "warning: this host forwards ports, whose connections will go to the proxy instead. \
-             Those of Docker's default configuration keep working. For any other, set the inbound's \
-             serviceAddress to the container's address, or use --exclude-inbound-ports"
+            "warning: this host forwards ports, whose connections will go to the proxy instead. The \
+             firewall's input rules then apply to them, and its forward rules, such as DOCKER-USER, no \
+             longer do. List the forwarded ports that are not inbounds in --exclude-inbound-ports"
+                .to_owned(),
+        );
+    }
+    if host::skips_tracking()? {
+        notes.push(
+            "warning: this host has notrack rules, whose connections cannot be redirected and will \
+             fail: remove those rules, or exclude their ports"
                 .to_owned(),
         );
     }

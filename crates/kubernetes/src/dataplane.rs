@@ -369,8 +369,9 @@ impl Builder<'_> {
         all.extend(computed.map(|(key, value)| (key.to_owned(), value.clone())));
         // The pod's SPIFFE ID needs it, however long it is.
         all.insert(VERIFIED_ACCOUNT_LABEL.to_owned(), service_account.clone());
-        if self.pod.is_terminating && self.pod.is_ready {
-            all.insert(labels::TERMINATING.to_owned(), "true".to_owned());
+        if self.pod.is_terminating {
+            let state = if self.pod.is_ready { labels::SERVING } else { "unready" };
+            all.insert(labels::TERMINATING.to_owned(), state.to_owned());
         }
         all
     }

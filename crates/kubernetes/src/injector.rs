@@ -220,9 +220,7 @@ async fn inject(State(injector): State<Arc<Injector>>, review: Review) -> Review
 
         let (mut injected, mut warnings) = injection.apply(&pod)?;
         let limits = &sidecar.quota_limits;
-        if let Err(error) =
-            quota::add_required_limits(client, namespace, limits, &mut injected).await
-        {
+        if let Err(error) = quota::adapt_resources(client, namespace, limits, &mut injected).await {
             warnings
                 .push(format!("the sidecar may lack the limits that a quota requires: {error}"));
         }

@@ -251,9 +251,11 @@ pub mod labels {
     /// Set by a zone on a proxy whose Envoy is not listening yet. A sidecar gets no traffic, and an ingress or an
     /// egress is tried last.
     pub const STARTING: &str = "higuma.io/starting";
-    /// Set on the Dataplane of a pod that is terminating, but still passes its readiness probe. Its inbounds are not
-    /// ready. As in Kubernetes, the callers in its zone use them if a service has no other endpoint.
+    /// Set on the Dataplane of a pod that is terminating, whose inbounds are not ready. The value is [`SERVING`] while
+    /// it passes its readiness probe: as in Kubernetes, its zone then calls it if a service has no other endpoint.
     pub const TERMINATING: &str = "higuma.io/terminating";
+    /// A value of [`TERMINATING`].
+    pub const SERVING: &str = "serving";
     /// Set to `true` by a user, so that a write replaces a resource that has another source.
     pub const TAKE_OVER: &str = "higuma.io/take-over";
     /// With the value `true`, a Mesh may use the CA of another mesh.

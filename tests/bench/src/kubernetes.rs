@@ -161,32 +161,62 @@ impl<'a> Bench<'a> {
         Ok(("EndpointSlice stored to last ACK, p99, ms", percentile(&times, 99), Some(250.0)))
     }
 
-    async fn start_up(&self) -> Result<[Row; 2]> {
+    async fn start_up(&self) -> Result<[Row; 3]> {
         progress("starting pods");
-        let (collection, mut times) = ("/api/v1/namespaces/shop/pods", [Vec::new(), Vec::new()]);
+        let empty = |name: &str| json!({"name": name, "image": IMAGE, "command": ["true"]});
+
+        let mut plain = Vec::new();
+        let mut with_init = Vec::new();
+        let mut injected = Vec::new();
         for round in 0..5 {
-            for (injection, times) in ["disabled", "enabled"].into_iter().zip(&mut times) {
-                let name = format!("{injection}-{round}");
-                let pod = json!({"apiVersion": "v1", "kind": "Pod",
-                    "metadata": {"name": name, "labels": {"kuma.io/sidecar-injection": injection}},
-                    "spec": {"terminationGracePeriodSeconds": 1, "containers": [{"name": "app", "image": IMAGE}]}});
-                let started = Instant::now();
-                self.put(collection, &pod).await?;
-                poll(20, "the pod is ready", async || {
-                    let pod = self.api.get(&format!("{collection}/{name}")).await?.json()?;
-                    ensure!(pod["status"]["containerStatuses"][0]["ready"] == true, "{pod}");
-                    Ok(())
-                })
-                .await?;
-                times.push(started.elapsed());
-                self.cluster.run(&format!("kubectl -n shop delete pod {name}")).await?;
-            }
+            let name = |kind: &str| format!("{kind}-{round}");
+            plain.push(self.start_pod(&name("plain"), "disabled", json!([])).await?);
+            with_init.push(
+                self.start_pod(&name("init"), "disabled", json!([empty("a"), empty("b")])).await?,
+            );
+            injected.push(self.start_pod(&name("injected"), "enabled", json!([])).await?);
         }
-        let [plain, injected] = times.map(|times| percentile(&times, 50) / 1e3);
+
+        let [plain, with_init, injected] =
+            [plain, with_init, injected].map(|times| percentile(&times, 50) / 1e3);
         Ok([
             ("pod start-up without injection, median, s", plain, None),
+            ("delay added by two empty init containers, s", with_init - plain, None),
             ("delay added by injection, s", injected - plain, Some(2.0)),
         ])
+    }
+
+    /// Returns the time until a pod's container is ready, and deletes the pod.
+    async fn start_pod(
+        &self,
+        name: &str,
+        injection: &str,
+        init_containers: Value,
+    ) -> Result<Duration> {
+        const COLLECTION: &str = "/api/v1/namespaces/shop/pods";
+        let pod = json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {"name": name, "labels": {"kuma.io/sidecar-injection": injection}},
+            "spec": {
+                "terminationGracePeriodSeconds": 1,
+                "initContainers": init_containers,
+                "containers": [{"name": "app", "image": IMAGE}],
+            },
+        });
+
+        let started = Instant::now();
+        self.put(COLLECTION, &pod).await?;
+        poll(20, "the pod is ready", async || {
+            let pod = self.api.get(&format!("{COLLECTION}/{name}")).await?.json()?;
+            ensure!(pod["status"]["containerStatuses"][0]["ready"] == true, "{pod}");
+            Ok(())
+        })
+        .await?;
+        let elapsed = started.elapsed();
+
+        self.cluster.run(&format!("kubectl -n shop delete pod {name}")).await?;
+        Ok(elapsed)
     }
 
     /// Returns the number of writes to Kuma's API group. RBAC allows the control plane no others.

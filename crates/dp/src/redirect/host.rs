@@ -60,27 +60,33 @@ fn ruleset() -> Result<String> {
 
 /// Returns whether another program forwards ports, as container runtimes do.
 pub(super) fn forwards_ports() -> Result<bool> {
-    // Higuma's own rules translate to `daddr`, and Docker's resolver is on loopback.
-    let is_local = |rule: &str| rule.ends_with("daddr") || rule.contains("127.0.0.11");
-    let translates = |rule: &str| {
-        ["dnat to ", "dnat ip to ", "dnat ip6 to ", "DNAT"].iter().any(|text| rule.contains(text))
-    };
-    Ok(ruleset()?.lines().any(|rule| translates(rule) && !is_local(rule)))
+    // Docker's resolver is on loopback.
+    let actions = ["dnat to ", "dnat ip to ", "dnat ip6 to ", "DNAT", "redirect to ", "REDIRECT"];
+    Ok(find_rules(&actions)?.iter().any(|rule| !rule.contains("127.0.0.11")))
 }
 
 /// Returns whether the rules of another table depend on the user or the group of a socket.
 pub(super) fn filters_by_owner() -> Result<bool> {
+    Ok(!find_rules(&["skuid", "skgid", "owner"])?.is_empty())
+}
+
+/// Returns whether some connections are not tracked, and so cannot be redirected.
+pub(super) fn skips_tracking() -> Result<bool> {
+    Ok(find_rules(&["notrack", "NOTRACK"])?.iter().any(|rule| !rule.contains("udp")))
+}
+
+/// Returns the rules outside Higuma's table that contain one of `keywords`.
+fn find_rules(keywords: &[&str]) -> Result<Vec<String>> {
+    let mut found = Vec::new();
     let mut is_own_table = false;
-    for rule in ruleset()?.lines() {
-        if rule.starts_with("table ") {
-            is_own_table = rule.starts_with("table inet higuma ");
-        } else if !is_own_table
-            && ["skuid", "skgid", "owner"].iter().any(|text| rule.contains(text))
-        {
-            return Ok(true);
+    for line in ruleset()?.lines() {
+        if line.starts_with("table ") || line.starts_with('*') {
+            is_own_table = line.starts_with("table inet higuma ");
+        } else if !is_own_table && keywords.iter().any(|keyword| line.contains(keyword)) {
+            found.push(line.to_owned());
         }
     }
-    Ok(false)
+    Ok(found)
 }
 
 /// Returns the user that the installed rules exempt.

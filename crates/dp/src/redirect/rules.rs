@@ -202,7 +202,17 @@ impl Rules {
     /// A client can avoid the redirection: a stray ACK creates a connection tracking entry, and a
     /// SYN that reuses it is not translated.
     fn inbound_guard_chain(&self) -> Vec<String> {
-        self.for_inbound("iif lo return", format!("tcp dport != {} drop", self.inbound_port))
+        let mut rules =
+            self.for_inbound("iif lo return", format!("tcp dport != {} drop", self.inbound_port));
+
+        // The host may translate an excluded port to another one.
+        if let Some(action) = rules.pop() {
+            for ports in &self.inbound.ports {
+                rules.push(format!("meta l4proto tcp ct original proto-dst {ports} return"));
+            }
+            rules.push(action);
+        }
+        rules
     }
 
     /// Returns a chain that applies `action` to the new connections that are not excluded.

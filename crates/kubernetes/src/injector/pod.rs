@@ -261,6 +261,10 @@ impl Injection<'_> {
                 applied.with_context(|| format!("{field} of ContainerPatch {name}"))?;
             }
         }
+        ensure!(
+            added[0]["startupProbe"].is_null(),
+            "a ContainerPatch cannot give {SIDECAR} a startupProbe: it becomes ready only after the next container has started"
+        );
         if self.settings.cni {
             cni::add_settings(&mut pod, &mut added[1])?;
         }

@@ -15,6 +15,8 @@ pub(crate) const PROBE_PORT: u16 = 9001;
 const HOOK_TIMEOUT_SECONDS: u64 = 3600;
 /// The default of `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_SECONDS: u64 = 30;
+/// The longest that the agent waits for callers.
+pub(super) const MAX_HOOK_SECONDS: u64 = 17;
 
 const ID_BYTES: usize = 18;
 
@@ -29,7 +31,7 @@ pub(super) const HANDLERS: [&str; 5] = [
 
 /// Points the pod's probes and hooks at the agent, and returns the requests to make for them. With
 /// `waits_for_drain`, a server is not terminated until its callers have stopped sending requests, or
-/// half of its grace period has passed.
+/// half of its grace period has passed. That time is added to the period, so the server keeps all of it.
 /// The agent recognizes the kubelet by the paths, which are derived from `secret`.
 ///
 /// # Errors
@@ -47,6 +49,7 @@ pub(super) fn rewrite(
         u32::try_from(grace.unwrap_or(DEFAULT_GRACE_SECONDS) / 2).unwrap_or(u32::MAX);
     let waits_for_drain = waits_for_drain && is_server && drain_seconds > 0;
     let mut requests = Vec::new();
+    let mut has_drain_hook = false;
     for list in ["initContainers", "containers"] {
         let containers = pod["spec"].get_mut(list).and_then(Value::as_array_mut);
         for container in containers.into_iter().flatten() {
@@ -75,8 +78,15 @@ pub(super) fn rewrite(
                 let path = format!("/drained?timeout={drain_seconds}");
                 container["lifecycle"]["preStop"] =
                     json!({"httpGet": {"path": path, "port": agent_port}});
+                has_drain_hook = true;
             }
         }
+    }
+
+    if has_drain_hook {
+        let own = grace.unwrap_or(DEFAULT_GRACE_SECONDS);
+        let total = own.saturating_add(MAX_HOOK_SECONDS.min(drain_seconds.into()));
+        pod["spec"]["terminationGracePeriodSeconds"] = total.into();
     }
     Ok(requests)
 }

@@ -1,6 +1,6 @@
-//! Resource limits for the injected containers, where a ResourceQuota would reject the pod without them.
+//! Changes of the injected containers' resources, without which a namespace would reject the pod.
 //!
-//! Elsewhere, a default limit would throttle the proxy, and could exceed the maximum of a LimitRange.
+//! They get limits only where a ResourceQuota requires them. Elsewhere, a default limit would throttle the proxy, and could exceed the maximum of a LimitRange.
 
 use anyhow::{Context as _, Result};
 use kube::Client;
@@ -46,24 +46,38 @@ struct Quota {
 #[derive(Deserialize)]
 struct Range {
     #[serde(default)]
-    default: Defaults,
+    default: Amounts,
+    #[serde(default)]
+    min: Amounts,
+    #[serde(default, rename = "maxLimitRequestRatio")]
+    max_ratio: Amounts,
+    #[serde(default, rename = "type")]
+    scope: String,
 }
 
 #[derive(Default, Deserialize)]
-struct Defaults {
+struct Amounts {
     cpu: Option<IgnoredAny>,
     memory: Option<IgnoredAny>,
 }
 
-/// Gives the injected containers those of `limits` that the namespace requires and has no default for.
-pub(super) async fn add_required_limits(
+/// Gives the injected containers those of `limits` that the namespace requires and has no default for, and removes
+/// the requests that may not fit.
+pub(super) async fn adapt_resources(
     client: &Client,
     namespace: &str,
     limits: &Value,
     pod: &mut Value,
 ) -> Result<()> {
-    // Such a quota rejects this pod anyway.
-    if pod["spec"]["containers"][0]["resources"]["limits"].is_null() {
+    // The sidecar shares the resources of the pod, which its other containers may have requested in full.
+    if pod["spec"]["resources"].is_object() {
+        remove_request(pod, "cpu");
+        remove_request(pod, "memory");
+        return Ok(());
+    }
+
+    // A LimitRange would have added a request, and a quota on limits rejects this pod anyway.
+    if pod["spec"]["containers"][0]["resources"]["requests"].is_null() {
         return Ok(());
     }
 
@@ -77,6 +91,17 @@ pub(super) async fn add_required_limits(
     for range in ranges.iter().flat_map(|spec| spec.limits.iter().flatten()) {
         needs_cpu &= range.default.cpu.is_none();
         needs_memory &= range.default.memory.is_none();
+
+        // The default request of the range then applies, which it allows.
+        if range.scope == "Container" && (range.min.cpu.is_some() || range.max_ratio.cpu.is_some())
+        {
+            remove_request(pod, "cpu");
+        }
+        if range.scope == "Container"
+            && (range.min.memory.is_some() || range.max_ratio.memory.is_some())
+        {
+            remove_request(pod, "memory");
+        }
     }
 
     if needs_cpu {
@@ -95,6 +120,17 @@ async fn specs(client: &Client, kind: &str, namespace: &str) -> Result<Vec<Spec>
     let list: List =
         client.request(request).await.with_context(|| format!("failed to list the {kind}s"))?;
     Ok(list.items.into_iter().map(|object| object.spec).collect())
+}
+
+/// Leaves alone a container for which an administrator has set a limit.
+fn remove_request(pod: &mut Value, resource: &str) {
+    let Some(Value::Array(containers)) = pod.pointer_mut("/spec/initContainers") else { return };
+    for container in containers {
+        let is_injected = [SIDECAR, INIT, VALIDATION].contains(&text(&container["name"]));
+        if is_injected && container["resources"]["limits"][resource].is_null() {
+            json_patch::merge(container, &json!({"resources": {"requests": {resource: null}}}));
+        }
+    }
 }
 
 fn add_limit(pod: &mut Value, resource: &str, limit: &Value) {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::cni;
 use super::pod::{CA_ANNOTATION, DATAPLANE_ANNOTATION, INIT, SIDECAR};
-use super::probes::{HANDLERS, PROBE_PORT};
+use super::probes::{HANDLERS, MAX_HOOK_SECONDS, PROBE_PORT};
 use crate::api::{items, text};
 use crate::dataplane::PROXY_LABEL;
 
@@ -46,6 +46,7 @@ pub(super) fn without_injection(pod: &Value) -> Value {
     let annotations = ["kuma.io/sidecar-injected", CA_ANNOTATION, DATAPLANE_ANNOTATION];
     remove_keys(&mut pod, "/metadata/annotations", &annotations);
 
+    restore_grace_period(&mut pod);
     for list in ["/spec/initContainers", "/spec/containers"] {
         let containers = pod.pointer_mut(list).and_then(Value::as_array_mut);
         for container in containers.into_iter().flatten() {
@@ -53,6 +54,21 @@ pub(super) fn without_injection(pod: &Value) -> Value {
         }
     }
     pod
+}
+
+/// Takes back the time that was added for the drain hook, whose timeout is half of the original period.
+fn restore_grace_period(pod: &mut Value) {
+    let timeout = items(&pod["spec"]["containers"]).iter().find_map(|container| {
+        let path = text(&container["lifecycle"]["preStop"]["httpGet"]["path"]);
+        path.strip_prefix("/drained?timeout=")?.parse::<u64>().ok()
+    });
+    let total = pod["spec"]["terminationGracePeriodSeconds"].as_u64();
+    let Some((timeout, total)) = timeout.zip(total) else { return };
+
+    let original = total.saturating_sub(timeout.min(MAX_HOOK_SECONDS));
+    if original / 2 == timeout {
+        pod["spec"]["terminationGracePeriodSeconds"] = original.into();
+    }
 }
 
 fn sidecar_variable(pod: &Value, name: &str) -> Option<String> {

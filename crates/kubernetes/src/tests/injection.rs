@@ -36,6 +36,16 @@ fn sidecar_starts_before_other_init_containers_and_is_added_once() {
     assert_eq!(inject(&pod, &json!({})).unwrap().0, pod);
 }
 
+#[test]
+fn drain_hook_takes_nothing_from_the_grace_period() {
+    for (own, expected) in [(1, 1), (5, 7), (30, 45), (600, 617)] {
+        let changes = json!({"spec": {"terminationGracePeriodSeconds": own}});
+        let (pod, _) = inject(&changes, &json!({})).unwrap();
+        assert_eq!(pod["spec"]["terminationGracePeriodSeconds"], expected);
+        assert_eq!(inject(&pod, &json!({})).unwrap().0, pod);
+    }
+}
+
 /// Returns a container with every kind of probe, in the form that is restored.
 fn container_with_probes() -> Value {
     let headers = json!([{"name": "a", "value": "$$b"}]);
@@ -158,7 +168,7 @@ fn hooks_cannot_be_called_by_guessing() {
 }
 
 #[test]
-fn drain_hook_leaves_half_of_the_grace_period_to_the_application() {
+fn drain_hook_times_out_after_half_of_the_grace_period() {
     for (grace, path) in [
         (None, Some("/drained?timeout=15")),
         (Some(5), Some("/drained?timeout=2")),

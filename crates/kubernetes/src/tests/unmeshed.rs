@@ -158,16 +158,16 @@ fn mesh_stops_intercepting_a_service_that_has_moved_to_another() {
 }
 
 #[test]
-fn terminating_pod_is_labeled_while_it_serves() {
+fn terminating_pod_is_labeled() {
     let mut terminating = pod();
     terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-    let is_labeled = |pod: Value| {
+    let label = |pod: Value| {
         let cluster = Cluster { pods: table(&[pod]), ..cluster() };
         let proxy = cluster.proxy(&identity(), &key(), &snapshot([]), true).unwrap();
-        proxy.document.labels.contains_key(higuma_model::labels::TERMINATING)
+        proxy.document.labels.get(higuma_model::labels::TERMINATING).cloned()
     };
 
-    assert!(is_labeled(ready(terminating.clone())));
-    assert!(!is_labeled(terminating));
-    assert!(!is_labeled(ready(pod())));
+    assert_eq!(label(ready(terminating.clone())).as_deref(), Some("serving"));
+    assert_eq!(label(terminating).as_deref(), Some("unready"));
+    assert_eq!(label(ready(pod())), None);
 }

@@ -11,6 +11,7 @@ use envoy_types::pb::envoy::r#type::v3::{CodecClientType, Int64Range};
 use higuma_policy::plan::{ConnectionLimits, HealthCheck, HealthProbe, OutlierDetection, Panic};
 use prost::Message as _;
 
+use super::limits::LIMITED_CHECK_STATUS;
 use super::message::{boolean, duration, header, headers, pack, percent, uint32};
 use super::protocol;
 use crate::names::HEALTH_CHECK_HEADER;
@@ -18,6 +19,8 @@ use crate::plan::ClusterPlan;
 
 /// The value of `grpc.health.v1.HealthCheckResponse.status` for a healthy server.
 const SERVING: i32 = 1;
+/// The status that Envoy expects of an HTTP check by default.
+const DEFAULT_STATUS: u16 = 200;
 
 /// Completes a cluster that already has its endpoints.
 pub(super) fn configure(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
@@ -159,6 +162,10 @@ fn health_check(plan: &HealthCheck, cluster: &ClusterPlan) -> core::HealthCheck 
         && cluster.uses_eds()
     {
         request.request_headers_to_add.push(header(HEALTH_CHECK_HEADER, "true", false));
+        if request.expected_statuses.is_empty() {
+            request.expected_statuses.push(status_range(DEFAULT_STATUS));
+        }
+        request.expected_statuses.push(status_range(LIMITED_CHECK_STATUS));
     }
 
     core::HealthCheck {
@@ -178,6 +185,10 @@ fn health_check(plan: &HealthCheck, cluster: &ClusterPlan) -> core::HealthCheck 
     }
 }
 
+fn status_range(status: u16) -> Int64Range {
+    Int64Range { start: status.into(), end: i64::from(status) + 1 }
+}
+
 fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
     // The default is the cluster's name, which is not always a valid host.
     let name = cluster.called_as.as_ref().unwrap_or(&cluster.stat_name);
@@ -190,13 +201,11 @@ fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
     match probe {
         HealthProbe::Http { path, headers: updates, statuses } => {
             let codec = if is_http2 { http2_codec } else { CodecClientType::Http1 };
-            let range =
-                |status: &u16| Int64Range { start: (*status).into(), end: i64::from(*status) + 1 };
             HealthChecker::HttpHealthCheck(check::HttpHealthCheck {
                 host,
                 path: path.clone(),
                 request_headers_to_add: headers(updates),
-                expected_statuses: statuses.iter().map(range).collect(),
+                expected_statuses: statuses.iter().copied().map(status_range).collect(),
                 codec_client_type: codec.into(),
                 ..Default::default()
             })

@@ -68,10 +68,15 @@ pub(super) fn connections(rate: Rate) -> Filter {
     filter::inline("envoy.filters.network.local_ratelimit", pack(config))
 }
 
+/// The status of a health check that exceeds a rate limit. It counts as a success, and applications do not use it.
+pub(super) const LIMITED_CHECK_STATUS: u16 = 506;
+
 /// Returns a virtual host's configuration of each filter. A route's would give it buckets of its own.
+/// `status` overrides that of the policies.
 pub(super) fn requests(
     limits: &[(Client, Option<RequestLimit>)],
     mtls: bool,
+    status: Option<u16>,
 ) -> Vec<(String, Any)> {
     let (mut configs, mut earlier) = (Vec::new(), Vec::new());
     for (client, limit) in limits {
@@ -86,7 +91,7 @@ pub(super) fn requests(
                 });
                 let config = LocalRateLimit {
                     stat_prefix: STAT_PREFIX.to_owned(),
-                    status: Some(HttpStatus { code: response.0.into() }),
+                    status: Some(HttpStatus { code: status.unwrap_or(response.0).into() }),
                     response_headers_to_add: headers(&response.1),
                     token_bucket: bucket(UNLIMITED),
                     filter_enabled: always.clone(),

@@ -7,7 +7,7 @@ use envoy_types::pb::envoy::config::core::v3 as core;
 use envoy_types::pb::envoy::config::route::v3 as pb;
 use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::{Rbac, RbacPerRoute};
 use envoy_types::pb::envoy::r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher};
-use envoy_types::pb::google::protobuf::{Any, BoolValue, UInt64Value};
+use envoy_types::pb::google::protobuf::{BoolValue, UInt64Value};
 use higuma_policy::Destination;
 use higuma_policy::plan::{
     Action, Backend, Forward, HashPolicy, HashSource, HeaderMatch, HostRewrite, Limit, Mirror,
@@ -78,12 +78,12 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
         retry_policy: take_common_retries(&mut routes),
         ..Default::default()
     };
-    let mut filters = limits::requests(&plan.limits, plan.authorization.is_some());
+    let mut filters = limits::requests(&plan.limits, plan.authorization.is_some(), None);
     let mut health_checks = Vec::new();
     if let Some(default) = routes.last()
         && (!filters.is_empty() || plan.routes.iter().any(|route| !route.faults.is_empty()))
     {
-        health_checks = health_check_route(default, &filters);
+        health_checks = health_check_route(default, plan);
     }
     if plan.drains_connections {
         filters.push(http::drain_after_every_response());
@@ -105,13 +105,15 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
 
 /// Encodes a copy of the default route for health checks. It has no faults, and its own token buckets, so that checks
 /// and calls cannot use up each other's rate limits. Exempting checks would let a client that forges them evade all limits.
-fn health_check_route(default: &pb::Route, rate_limits: &[(String, Any)]) -> Vec<u8> {
+fn health_check_route(default: &pb::Route, plan: &RouteTable) -> Vec<u8> {
     let mut route = default.clone();
     let is_check = HeaderMatch::new(names::HEALTH_CHECK_HEADER, ValueMatch::Present);
     route.r#match.get_or_insert_default().headers.push(header_matcher(&is_check));
 
+    let status = Some(limits::LIMITED_CHECK_STATUS);
+    let rate_limits = limits::requests(&plan.limits, plan.authorization.is_some(), status);
     let mut encoded = route.encode_to_vec();
-    encoded.extend(map_field(ROUTE_FILTERS, rate_limits));
+    encoded.extend(map_field(ROUTE_FILTERS, &rate_limits));
     field(ROUTES, &encoded)
 }
 

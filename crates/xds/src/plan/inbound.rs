@@ -123,8 +123,13 @@ impl Sidecar<'_> {
         applications
     }
 
-    /// Returns whether an address has inbounds, of which none is ready.
+    /// Returns whether an address has inbounds, of which none is ready. A pod must also be terminating: Kubernetes
+    /// keeps the connections of one that is only unready, and its clients could not open new ones.
     fn is_out_of_service(&self, (_, port): Address) -> bool {
+        if self.mesh.is_running_pod(&self.proxy.key) {
+            return false;
+        }
+
         let inbounds = self.dataplane.networking.inbound.iter();
         let mut on_port = inbounds.filter(|inbound| inbound.port == port).peekable();
         on_port.peek().is_some() && !on_port.any(Inbound::is_ready)

@@ -31,6 +31,7 @@ pub(crate) struct Egress {
     pub(crate) address: Address,
     /// Whether it is silent or not listening yet, and therefore tried last.
     pub(crate) is_last_resort: bool,
+    is_starting: bool,
 }
 
 impl World {
@@ -59,6 +60,16 @@ impl World {
         mesh.uses_egress() && !self.bypasses_egresses
     }
 
+    /// Returns the egresses that sidecars get. One that is starting would fail their health checks until the next
+    /// interval, so it is included only if no other one serves.
+    pub(super) fn published_egresses(&self) -> Arc<[Egress]> {
+        let has_starting = self.egresses.iter().any(|egress| egress.is_starting);
+        if !has_starting || self.egresses.iter().all(|egress| egress.is_last_resort) {
+            return self.egresses.clone();
+        }
+        self.egresses.iter().filter(|egress| !egress.is_starting).cloned().collect()
+    }
+
     /// Replaces or removes a ZoneEgress.
     pub(super) fn set_egress(
         &mut self,
@@ -77,6 +88,7 @@ impl World {
                 key: key.clone(),
                 address: (ips[0], networking.port),
                 is_last_resort: resource.is_silent() || resource.is_starting(),
+                is_starting: resource.is_starting(),
             })
         };
         let new = resource.map(parse).transpose();

@@ -202,6 +202,14 @@ impl MeshWorld {
         self.labels.get(key).map_or_else(|| key.name(), |resource| resource.name_at_owner())
     }
 
+    /// Returns whether a proxy belongs to a pod that is not terminating.
+    pub(crate) fn is_running_pod(&self, key: &Key) -> bool {
+        self.labels.get(key).is_some_and(|resource| {
+            resource.labels.contains_key(higuma_model::labels::POD_UID)
+                && !resource.labels.contains_key(higuma_model::labels::TERMINATING)
+        })
+    }
+
     /// Returns the name under which a Dataplane's calls are shown: its first service, or its own name.
     pub(crate) fn caller_name<'a>(&'a self, key: &'a Key) -> &'a str {
         let service = self.dataplanes.get(key).and_then(|dataplane| dataplane.services().next());

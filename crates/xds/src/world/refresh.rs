@@ -298,7 +298,7 @@ impl World {
         let (settings, omitted) = (self.settings(mesh_name, mesh), mesh.omitted_hosts.clone());
         let externals = mesh.externals_of((mesh_name, &self.zone), name, cache);
         let mut members = mesh.members.get(name).cloned().unwrap_or_default();
-        let egresses = settings.uses_egress.then(|| self.egresses.clone());
+        let egresses = settings.uses_egress.then(|| self.published_egresses());
         add_egresses(&mut members, &externals, &egresses.clone().unwrap_or_default(), &self.zone);
         let cluster_ports = self.cluster_ports(name);
         let has_unmeshed = mesh.spec.is_some()

@@ -400,7 +400,10 @@ impl World {
             let service_port = inbound.application_port();
             let terminating = !inbound.is_ready()
                 && port != Inbound::UNUSED_PORT
-                && resource.labels.contains_key(labels::TERMINATING);
+                && resource
+                    .labels
+                    .get(labels::TERMINATING)
+                    .is_some_and(|state| state == labels::SERVING);
             let instance = Instance {
                 dataplane,
                 address,

@@ -124,6 +124,8 @@ fn new_proxy(zone: &str, name: &str) -> ProxyConfig {
         },
     });
     let metadata = [
+        // The checker expects the latest revision.
+        (higuma_xds::ListenerRevision::KEY, u32::MAX.to_string()),
         ("dataplane.resource", document.to_string()),
         ("higuma.instance", format!("{zone}-{name}")),
     ];

@@ -132,7 +132,7 @@ fn terminating_pods_are_tried_last() {
         proxy
     };
     let mut terminating = unready();
-    terminating.labels.insert(labels::TERMINATING.to_owned(), "true".to_owned());
+    terminating.labels.insert(labels::TERMINATING.to_owned(), "serving".to_owned());
 
     for (resources, expected) in [
         (vec![unready(), api_ingress("west", 1)], "0 west"),
@@ -157,9 +157,9 @@ fn starting_and_silent_egresses_are_tried_last() {
 
     let cases = [
         Case { labels: &[None, None], west: ACTIVE, expected: "0 egress" },
-        Case { labels: &[None, STARTING], west: ACTIVE, expected: "0 egress, 1 egress?" },
+        Case { labels: &[None, STARTING], west: ACTIVE, expected: "0 egress" },
         Case { labels: &[SILENT, None], west: ACTIVE, expected: "0 egress, 1 egress?" },
-        Case { labels: &[None, STARTING], west: OFFLINE, expected: "0 egress?, 1 egress?" },
+        Case { labels: &[None, SILENT], west: OFFLINE, expected: "0 egress?, 1 egress?" },
         Case { labels: &[STARTING], west: ACTIVE, expected: "0 egress?" },
     ];
     for case in cases {

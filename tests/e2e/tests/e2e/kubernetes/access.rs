@@ -159,7 +159,8 @@ async fn check_quota_on_limits(cluster: &Cluster) -> Result<()> {
     cluster.wait_for("kubectl -n team get quota limits -o yaml", "used").await?;
     assert_eq!(sidecar_limits().await?, json!({"cpu": "1", "memory": "512Mi"}));
 
-    let spec = json!({"limits": [{"type": "Container", "max": {"cpu": "200m"}}]});
+    let spec =
+        json!({"limits": [{"type": "Container", "min": {"cpu": "30m"}, "max": {"cpu": "200m"}}]});
     let range = json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "small"}, "spec": spec});
     cluster.sh("kubectl -n team create -f -").stdin(&range.to_string()).ok().await?;
     let expected = json!({"cpu": "200m", "memory": "512Mi"});
