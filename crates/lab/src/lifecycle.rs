@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
 use crate::supervisor::Handle;
 use crate::{
     Lab, Node, NodeKind, Process, Role, Settings, Signal, Status, Workload, binary, eventually,
-    lock, strace_sync_delay,
+    eventually_within, lock, strace_sync_delay,
 };
 
 /// Installs the redirect rules, then runs a proxy as their exempt user. It keeps root's access to the
@@ -39,6 +40,8 @@ impl Lab {
         self.start_all(&workloads).await?;
         if initialize && topology.manifests.is_none() {
             self.wait_for_traffic().await?;
+        } else if initialize {
+            self.wait_for_endpoints().await?;
         }
         Ok(())
     }
@@ -251,6 +254,27 @@ impl Lab {
             })
             .await?;
         }
+        Ok(())
+    }
+
+    /// Waits until clients have the endpoints of their upstreams, which are published only after their proxies are
+    /// ready. It makes no calls, which a test's policies may deny or count. Those can also hide endpoints, so a
+    /// timeout is not an error.
+    async fn wait_for_endpoints(&self) -> Result<()> {
+        const TIMEOUT: Duration = Duration::from_secs(3);
+
+        let routes = self.expected_routes()?;
+        let have_endpoints = || async {
+            for (client, service, instances) in &routes {
+                let clusters = self.envoy_admin(client)?.get("/clusters").await?.body;
+                let prefix = format!("{service}::");
+                let lines = clusters.lines().filter(|line| line.starts_with(&prefix));
+                let endpoints = lines.filter(|line| line.contains("::health_flags::")).count();
+                ensure!(endpoints >= instances.len(), "{client} lacks endpoints of {service}");
+            }
+            Ok(())
+        };
+        drop(eventually_within(TIMEOUT, "clients have endpoints", have_endpoints).await);
         Ok(())
     }
 
