@@ -117,6 +117,7 @@ cni:
   netnsDir: /var/run/netns
   # Pods with injection cannot start on other nodes.
   nodeSelector: {kubernetes.io/os: linux}
+  affinity: {}
   priorityClassName: system-node-critical
   podLabels: {}
   podAnnotations: {}

@@ -99,7 +99,7 @@ async fn install(command: InstallCommand) -> Result<(), Failure> {
 async fn start_pod(args: &redirect::InstallArgs) -> Result<(), Failure> {
     let start = async {
         report(redirect::install(args)?)?;
-        Ok(redirect::wait_for_sidecar().await?)
+        Ok(redirect::wait_for_sidecar(args).await?)
     };
     let result = higuma_serve::Tasks::new().unless_stopped(start).await?;
     result.unwrap_or_else(|| Err(Failure::error("stopped by a signal")))

@@ -84,6 +84,10 @@ struct SharedRun {
 }
 
 impl SharedRun {
+    fn has_failed(&self) -> bool {
+        matches!(*self.outcome.borrow(), Some(Err(_)))
+    }
+
     /// Subscribes to the result of the in-flight probe, or else starts `probe`.
     fn join(
         &mut self,
@@ -115,6 +119,8 @@ enum Protocol {
 struct DrainQuery {
     /// The share of the pod's grace period that the hook may use, in seconds.
     timeout: Option<u32>,
+    /// The position of the container's liveness probe.
+    liveness: Option<usize>,
 }
 
 struct Kubelet {
@@ -208,6 +214,13 @@ async fn started(State(kubelet): State<Arc<Kubelet>>) -> (StatusCode, String) {
 
 /// Responds once callers have stopped sending requests to the pod. It only waits and changes nothing.
 async fn drained(State(kubelet): State<Arc<Kubelet>>, Query(query): Query<DrainQuery>) {
+    // The kubelet runs the hook before it restarts a failing container too. That pod keeps its callers.
+    if let Some(probe) = query.liveness.and_then(|index| kubelet.probes.get(index))
+        && probe.run.lock().await.has_failed()
+    {
+        return;
+    }
+
     let limit = Duration::from_secs(query.timeout.unwrap_or(u32::MAX).into());
     drop(timeout(limit, wait_for_drain(&kubelet)).await);
 }

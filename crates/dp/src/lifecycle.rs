@@ -413,7 +413,7 @@ impl Proxy {
         let mut on_standby = self.on_standby.subscribe();
         // Cannot fail, because the proxy owns the sender.
         drop(on_standby.wait_for(|on_standby| !on_standby).await);
-        redirect::monitor(&self.readiness).await
+        redirect::monitor(&self.readiness, self.agent.inbounds.as_ref()).await
     }
 
     /// Mirrors Envoy's readiness in `/ready`.

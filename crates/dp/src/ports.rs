@@ -222,7 +222,7 @@ impl ReservedPort {
 }
 
 /// Parses the address from a listener name of the form `inbound:IP:PORT`.
-fn inbound_address(name: &str) -> Option<SocketAddr> {
+pub(crate) fn inbound_address(name: &str) -> Option<SocketAddr> {
     let (ip, port) = name.strip_prefix("inbound:")?.rsplit_once(':')?;
     Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?))
 }

@@ -6,6 +6,7 @@
 mod args;
 mod conntrack;
 mod host;
+mod inbounds;
 pub(crate) mod pod;
 mod rules;
 mod stage;
@@ -29,7 +30,7 @@ use crate::health::is_listening;
 use crate::outbounds::{Change, RouteType, route};
 use args::PortRange;
 pub use args::{InstallArgs, UninstallArgs};
-pub use pod::wait_for_sidecar;
+pub(crate) use inbounds::Inbounds;
 use rules::{ACTIVE_PROBE_PORT, DnsCapture, Exclusions, INSTALLED_PROBE_PORT, Rules};
 pub(crate) use stage::Stage;
 
@@ -155,7 +156,10 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
             ));
         }
     }
-    let full_script = format!("{script}{}", rules.firewall_script());
+    let mut full_script = format!("{script}{}", rules.firewall_script());
+    if !args.standby {
+        full_script += &rules.tracking_script();
+    }
     if args.dry_run {
         return Ok(Outcome { output: full_script.trim_end().to_owned(), notes });
     }
@@ -164,16 +168,10 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     host::check_no_kuma_rules()?;
     if rules.redirects_inbound && host::forwards_ports()? {
         notes.push(
-            "warning: this host forwards ports, whose connections will go to the proxy instead. The \
-             firewall's input rules then apply to them, and its forward rules, such as DOCKER-USER, no \
-             longer do. List the forwarded ports that are not inbounds in --exclude-inbound-ports"
-                .to_owned(),
-        );
-    }
-    if host::skips_tracking()? {
-        notes.push(
-            "warning: this host has notrack rules, whose connections cannot be redirected and will \
-             fail: remove those rules, or exclude their ports"
+            "warning: this host forwards ports. Those that are inbounds will go to the proxy, so the \
+             firewall's input rules apply to them instead of its forward rules, such as DOCKER-USER. \
+             Strict mTLS closes the others, unless --exclude-inbound-ports lists them. With restricted \
+             passthrough, list the containers' networks in --exclude-outbound-networks"
                 .to_owned(),
         );
     }
@@ -232,6 +230,14 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         notes.push(format!("Connections fail until `higuma dp run` runs as user {user}."));
     }
     Ok(Outcome { output: "transparent proxy installed".to_owned(), notes })
+}
+
+/// Waits until a pod's sidecar is ready, after [`install`].
+///
+/// # Errors
+/// Fails if the proxy's user is unknown.
+pub async fn wait_for_sidecar(args: &InstallArgs) -> Result<()> {
+    pod::wait_for_sidecar(host::uid(&args.proxy_user)?).await
 }
 
 /// Removes what [`install`] added (`higuma uninstall transparent-proxy`).
@@ -344,12 +350,18 @@ pub(crate) async fn wait_until_active(readiness: &watch::Sender<Readiness>) {
     readiness.send_modify(|readiness| readiness.done(COMPONENT));
 }
 
-/// Reports in the log and in `readiness` whenever the rules are missing.
-pub(crate) async fn monitor(readiness: &watch::Sender<Readiness>) -> Infallible {
+/// Reports in the log and in `readiness` whenever the rules are missing, and announces `inbounds` to new ones.
+pub(crate) async fn monitor(
+    readiness: &watch::Sender<Readiness>,
+    inbounds: Option<&Inbounds>,
+) -> Infallible {
     let mut was_missing = false;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let result = check_exempt(ACTIVE_PROBE_PORT).await;
+        if let Some(inbounds) = inbounds.filter(|_| result.is_ok()) {
+            inbounds.announce();
+        }
         match (&result, std::mem::replace(&mut was_missing, result.is_err())) {
             (Err(error), false) => {
                 tracing::error!("traffic bypasses mTLS and permissions: {error}");

@@ -30,6 +30,7 @@ use crate::bootstrap::{self, Request, SelectError};
 use crate::control_plane::{Body, Client, Connection};
 use crate::host::DEFAULT_CAPABILITIES;
 use crate::ports::Ports;
+use crate::redirect::Inbounds;
 use crate::scrape::IssuedConfigs;
 use crate::status::{Link, Status};
 use crate::upstream_limit::{PART_SEPARATOR, ProcessLimits, UpstreamLimiter};
@@ -58,6 +59,7 @@ pub(crate) struct Relay<'a> {
     pub(crate) accepted: &'a Mutex<AckTracker>,
     pub(crate) scrapes: &'a IssuedConfigs,
     pub(crate) upstreams: Option<&'a UpstreamLimiter>,
+    pub(crate) inbounds: Option<&'a Inbounds>,
     pub(crate) ports: &'a Ports,
     pub(crate) admin: &'a AdminAddress,
     /// Once cancelled, no new stream is opened: it could register a proxy that has left.
@@ -351,6 +353,9 @@ impl Relay<'_> {
     ) -> Result<(), CloseReason> {
         let response = wire::Response::decode(message.clone())?;
         self.scrapes.record(&response.type_url, &response.resources)?;
+        if let Some(inbounds) = self.inbounds {
+            inbounds.record(&response)?;
+        }
         if let Some(upstreams) = self.upstreams
             && let Some(limit) = ProcessLimits::inherited()
         {

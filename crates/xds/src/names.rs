@@ -96,6 +96,9 @@ pub(crate) fn listener(is_inbound: bool, (host, port): (IpAddr, u16)) -> String 
 /// The request header that marks a proxy's health check. A sidecar removes it from its application's requests.
 pub(crate) const HEALTH_CHECK_HEADER: &str = "x-higuma-health-check";
 
+/// The cluster that passes the connections to a VIP through to the host name behind it.
+pub(crate) const PASSTHROUGH_BY_NAME: &str = "outbound:passthrough:name";
+
 /// Returns the name of the internal listener that inspects the connections redirected to `host`, and of its cluster.
 pub(crate) fn inspection(host: IpAddr) -> &'static str {
     if host.is_ipv4() { "outbound:inspection:ipv4" } else { "outbound:inspection:ipv6" }

@@ -19,6 +19,7 @@ spec:
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       nodeSelector: {{ toJson .Values.cni.nodeSelector }}
+      affinity: {{ toJson .Values.cni.affinity }}
       tolerations: [{operator: Exists}]
       priorityClassName: {{ toJson .Values.cni.priorityClassName }}
       volumes:

@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use futures::future::join_all;
+use higuma_serve::Tasks;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
@@ -41,15 +42,20 @@ pub struct WaitArgs {
 /// Fails if the settings are invalid, or on a signal.
 pub async fn wait(args: WaitArgs) -> Result<()> {
     PodRules::parse(&args.settings).context("invalid settings")?;
+    let result = Tasks::new().unless_stopped(wait_for_start(&args.settings)).await?;
+    result.context("stopped by a signal")?
+}
+
+async fn wait_for_start(settings: &str) -> Result<()> {
     if has_route() {
         tracing::info!("waiting for the container kuma-sidecar: see its log");
-        return wait_for_sidecar().await;
+        return wait_for_sidecar(PROXY_UID).await;
     }
 
     tracing::warn!("traffic is not redirected yet: waiting for this node's higuma-cni pod");
     tokio::select! {
-        result = wait_for_sidecar() => result,
-        Err(error) = offer(&args.settings) => Err(error.context("failed to ask for redirection")),
+        result = wait_for_sidecar(PROXY_UID) => result,
+        Err(error) = offer(settings) => Err(error.context("failed to ask for redirection")),
     }
 }
 

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap::{self, Progress, Rejection, Request};
 use crate::ports::Ports;
+use crate::redirect::Inbounds;
 use crate::relay::{AckTracker, Relay, Resources, Sockets};
 use crate::scrape::IssuedConfigs;
 use crate::settings::Settings;
@@ -25,6 +26,8 @@ pub(super) struct Agent {
     pub(super) scrapes: Arc<IssuedConfigs>,
     /// Set for an ingress or an egress.
     pub(super) upstreams: Option<UpstreamLimiter>,
+    /// Set for a transparent proxy outside a pod.
+    pub(super) inbounds: Option<Inbounds>,
     control_plane: ControlPlane,
     sockets: Sockets,
     state: Option<StateDir>,
@@ -65,7 +68,9 @@ impl Agent {
             Kind::ZoneEgress => Some(SharedProxy::Egress),
             _ => None,
         };
+        let shares_host = sidecar.dns_port.is_some() && !sidecar.kubelet.is_in_pod();
         Ok(Self {
+            inbounds: shares_host.then(Inbounds::default),
             admin: settings.admin.map_or_else(|| AdminAddress::Socket(sockets.admin()), Into::into),
             status: Status::default(),
             scrapes: Arc::default(),
@@ -175,6 +180,7 @@ impl Agent {
             accepted,
             scrapes,
             upstreams,
+            inbounds: self.inbounds.as_ref(),
             ports,
             admin,
             leaving,

@@ -70,11 +70,6 @@ pub(super) fn filters_by_owner() -> Result<bool> {
     Ok(!find_rules(&["skuid", "skgid", "owner"])?.is_empty())
 }
 
-/// Returns whether some connections are not tracked, and so cannot be redirected.
-pub(super) fn skips_tracking() -> Result<bool> {
-    Ok(find_rules(&["notrack", "NOTRACK"])?.iter().any(|rule| !rule.contains("udp")))
-}
-
 /// Returns the rules outside Higuma's table that contain one of `keywords`.
 fn find_rules(keywords: &[&str]) -> Result<Vec<String>> {
     let mut found = Vec::new();

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use higuma_model::spec::TransparentProxying;
 use higuma_model::vip;
-use higuma_serve::Tasks;
 use rustix::io::Errno;
 use serde::Deserialize;
 use tokio::time::{sleep, timeout};
@@ -55,7 +54,7 @@ async fn check_rules(settings: &TransparentProxying, dns_port: u16) -> Result<()
     ensure!(has_route(), "there are no rules yet");
 
     let result = timeout(CHECK_TIMEOUT, super::check(settings, dns_port)).await;
-    result.with_context(|| format!("the sidecar must run as user {PROXY_UID}"))?
+    result.context("the sidecar must run as the user that the rules exempt")?
 }
 
 /// Returns whether the VIPs are routed to `lo`, which happens just before the rules are added. Sends nothing.
@@ -65,18 +64,13 @@ pub(crate) fn has_route() -> bool {
     socket.connect((vip::RANGE.0, INSTALLED_PROBE_PORT)).is_ok()
 }
 
-/// Waits until the pod's sidecar has checked the rules, and its Envoy listens. That can outlast an outage of the zone.
-///
-/// # Errors
-/// Fails on a signal.
-pub async fn wait_for_sidecar() -> Result<()> {
-    let serving = async {
-        while !Stage::Serving.is_announced(PROXY_UID).context("failed to look for the sidecar")? {
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
-    };
-    Tasks::new().unless_stopped(serving).await?.context("stopped by a signal")?
+/// Waits until the pod's sidecar, which runs as the user `uid`, has checked the rules, and its Envoy listens. That can
+/// outlast an outage of the zone.
+pub(crate) async fn wait_for_sidecar(uid: u32) -> Result<()> {
+    while !Stage::Serving.is_announced(uid).context("failed to look for the sidecar")? {
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Flags of `higuma install transparent-proxy`, as the injector writes them. Lists are separated by commas.

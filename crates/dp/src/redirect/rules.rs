@@ -8,6 +8,7 @@ use higuma_model::spec::TransparentProxying;
 use ipnet::IpNet;
 
 use super::args::PortRange;
+use super::inbounds::{InboundSet, Operation};
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
 pub(super) const DELETE: &str = "table inet higuma\ndelete table inet higuma\n";
@@ -22,13 +23,20 @@ pub(super) const INSTALLED_PROBE_PORT: u16 = 9;
 /// Like [`INSTALLED_PROBE_PORT`], but it does not respond while the rules are on standby.
 pub(super) const ACTIVE_PROBE_PORT: u16 = 10;
 
-/// The host's current and former resolvers. A host has three at a time.
-const RESOLVER_SETS: &str = "\
+/// Removes the table's rules, but keeps the sets that the agent maintains: the host's current and former resolvers,
+/// of which it has three at a time, and each [`InboundSet`].
+const RESET: &str = "\
 table inet higuma {
   set resolvers4 { type ipv4_addr; flags dynamic; size 256; }
   set resolvers6 { type ipv6_addr; flags dynamic; size 256; }
+  set inbounds { type inet_service; flags dynamic; size 65535; }
+  set strict { type inet_service; flags dynamic; size 65535; }
+  set permissive { type pkt_type; flags dynamic; size 8; }
 }
+flush table inet higuma
 ";
+/// Matches while [`InboundSet::Permissive`] is set. A lookup needs a key, which this is for all packets to the host.
+const IS_PERMISSIVE: &str = "meta pkttype @permissive";
 
 /// Rules that give a redirected packet the destination that its sender chose.
 const TO_ORIGINAL: &[&str] = &[
@@ -88,14 +96,15 @@ impl Chain {
     }
 }
 
-/// Returns a script that adds those of the chains that have rules.
+/// Returns a script that adds the chains, even those without rules: a chain cannot get its hook later.
 fn add_chains(chains: &[Chain]) -> String {
     let mut script = "table inet higuma {\n".to_owned();
     for Chain { name, hook, rules } in chains {
-        if !rules.is_empty() {
-            let rules = rules.join("\n    ");
-            script += &format!("  chain {name} {{\n    type {hook};\n    {rules}\n  }}\n");
+        script += &format!("  chain {name} {{\n    type {hook};\n");
+        for rule in rules {
+            script += &format!("    {rule}\n");
         }
+        script += "  }\n";
     }
     script + "}\n"
 }
@@ -104,7 +113,7 @@ fn add_chains(chains: &[Chain]) -> String {
 /// translates the packets of open connections only while there is a NAT chain.
 pub(super) fn stop_redirecting() -> String {
     let mut script = String::new();
-    for name in ["inbound", "inbound_guard", "outbound", "dns_zone"] {
+    for name in ["inbound", "inbound_last", "inbound_guard", "outbound", "dns_zone"] {
         script += &format!("add chain inet higuma {name}\nflush chain inet higuma {name}\n");
     }
     script
@@ -117,11 +126,15 @@ pub(super) fn add_resolver(server: IpAddr) -> String {
 }
 
 impl Rules {
-    /// Returns a script for `nft -f` that replaces the table in one transaction.
+    /// Returns a script for `nft -f` that replaces the rules in one transaction.
     pub(super) fn script(&self) -> String {
-        // Container runtimes translate addresses at -100, which must not bypass the proxy.
         let chains = [
             Chain::new("inbound", "nat hook prerouting priority -110", self.inbound_chain()),
+            Chain::new(
+                "inbound_last",
+                "nat hook prerouting priority 1000",
+                self.inbound_last_chain(),
+            ),
             Chain::new(
                 "inbound_guard",
                 "filter hook input priority -170",
@@ -130,11 +143,16 @@ impl Rules {
             Chain::new("application", "nat hook output priority -120", self.application_chain()),
             Chain::new("outbound", "nat hook output priority -110", self.outbound_chain()),
             Chain::new("resolvers", "filter hook output priority raw", self.resolvers_chain()),
+            Chain::new(
+                "announcements",
+                "filter hook output priority raw",
+                self.announcements_chain(),
+            ),
             Chain::new("dns_zone", "filter hook output priority raw", self.dns_zone_chain()),
             Chain::new("guard", "filter hook output priority -95", self.guard_chain()),
             Chain::new("source", "nat hook postrouting priority srcnat", self.source_chain()),
         ];
-        format!("{DELETE}{RESOLVER_SETS}{}", add_chains(&chains))
+        format!("{RESET}{}", add_chains(&chains))
     }
 
     /// Returns a script with which the agent can start, but which leaves existing traffic alone.
@@ -163,10 +181,39 @@ impl Rules {
         let outbound = |destination: &[&str]| for_redirected(&outbound_ports, destination);
 
         add_chains(&[
+            Chain::new(
+                "before_prerouting",
+                "filter hook prerouting priority -99",
+                inbound(TO_ORIGINAL),
+            ),
+            Chain::new(
+                "after_prerouting",
+                "filter hook prerouting priority 1000",
+                inbound(TO_PROXY),
+            ),
             Chain::new("before_input", "filter hook input priority -160", inbound(TO_ORIGINAL)),
             Chain::new("after_input", "filter hook input priority 1000", inbound(TO_PROXY)),
             Chain::new("before_output", "filter hook output priority -90", outbound(TO_ORIGINAL)),
             Chain::new("after_output", "filter hook output priority 1000", outbound(TO_PROXY)),
+        ])
+    }
+
+    /// Returns an addition to [`script`](Self::script) that overrides the host's `notrack` rules for the connections
+    /// that the proxy needs. Those rules skip a packet that already has a zone.
+    pub(super) fn tracking_script(&self) -> String {
+        let Self { inbound_port, outbound_port, .. } = self;
+        let track = |condition: &str| format!("{condition} ct zone set 0");
+
+        let input = vec![track("tcp dport @inbounds fib daddr type local")];
+        let output = vec![
+            track("tcp sport @inbounds"),
+            track("oif lo tcp dport @inbounds"),
+            track(&format!("tcp sport {{ {inbound_port}, {outbound_port} }}")),
+            track(&format!("ip daddr {VIPS} meta l4proto tcp")),
+        ];
+        add_chains(&[
+            Chain::new("track_input", "filter hook prerouting priority -310", input),
+            Chain::new("track_output", "filter hook output priority -310", output),
         ])
     }
 
@@ -194,32 +241,65 @@ impl Rules {
         ]
     }
 
+    /// Applies the datagrams of [`Inbounds`](super::Inbounds).
+    fn announcements_chain(&self) -> Vec<String> {
+        let mut rules = vec![format!("meta skuid != {} return", self.proxy_uid)];
+        for set in InboundSet::ALL {
+            let element = match set {
+                InboundSet::Ports => "@inbounds { udp dport }",
+                InboundSet::StrictPorts => "@strict { udp dport }",
+                InboundSet::Permissive => "@permissive { meta pkttype }",
+            };
+            for (operation, verb) in [(Operation::Add, "add"), (Operation::Delete, "delete")] {
+                let announcement = format!("udp length 8 ip daddr {}", set.address(operation));
+                rules.push(format!("{announcement} {verb} {element}"));
+                rules.push(format!("{announcement} drop"));
+            }
+        }
+        rules
+    }
+
+    /// Precedes the host's own translations, such as a container's published ports, so that they cannot bypass mTLS.
+    /// They come first only for a connection that the proxy would pass through.
     fn inbound_chain(&self) -> Vec<String> {
-        let redirect = format!("meta l4proto tcp redirect to :{}", self.inbound_port);
-        self.for_inbound("fib daddr type != local return", redirect)
+        let is_undeclared = format!("{IS_PERMISSIVE} tcp dport != @inbounds return");
+        self.for_inbound("fib daddr type != local return", vec![is_undeclared, self.redirect()])
+    }
+
+    /// Redirects the connections that the host has not translated, so that strict mTLS can close them later.
+    fn inbound_last_chain(&self) -> Vec<String> {
+        self.for_inbound("fib daddr type != local return", vec![self.redirect()])
+    }
+
+    fn redirect(&self) -> String {
+        format!("meta l4proto tcp redirect to :{}", self.inbound_port)
     }
 
     /// A client can avoid the redirection: a stray ACK creates a connection tracking entry, and a
     /// SYN that reuses it is not translated.
     fn inbound_guard_chain(&self) -> Vec<String> {
-        let mut rules =
-            self.for_inbound("iif lo return", format!("tcp dport != {} drop", self.inbound_port));
-
+        let mut actions = Vec::new();
         // The host may translate an excluded port to another one.
-        if let Some(action) = rules.pop() {
-            for ports in &self.inbound.ports {
-                rules.push(format!("meta l4proto tcp ct original proto-dst {ports} return"));
-            }
-            rules.push(action);
+        for ports in &self.inbound.ports {
+            actions.push(format!("meta l4proto tcp ct original proto-dst {ports} return"));
         }
-        rules
+        for is_left_to_host in ["ct status dnat", "ct state untracked"] {
+            actions.push(format!("{IS_PERMISSIVE} tcp dport != @strict {is_left_to_host} return"));
+        }
+        actions.push(format!("tcp dport != {} drop", self.inbound_port));
+        self.for_inbound("iif lo return", actions)
     }
 
-    /// Returns a chain that applies `action` to the new connections that are not excluded.
-    fn for_inbound(&self, first: &str, action: String) -> Vec<String> {
-        let rules = [first, NOT_SYN].map(str::to_owned).into_iter();
-        let rules = rules.chain(self.inbound.rules("saddr")).chain([action]);
-        rules.filter(|_| self.redirects_inbound).collect()
+    /// Returns a chain that applies `actions` to the new connections that are not excluded.
+    fn for_inbound(&self, first: &str, actions: Vec<String>) -> Vec<String> {
+        if !self.redirects_inbound {
+            return Vec::new();
+        }
+
+        let mut rules = vec![first.to_owned(), NOT_SYN.to_owned()];
+        rules.extend(self.inbound.rules("saddr"));
+        rules.extend(actions);
+        rules
     }
 
     /// Applications may trust `::1`, so they see the proxy's connections come from their own address.

@@ -59,6 +59,7 @@ pub(super) fn rewrite(
                 "the sidecar needs port {agent_port}: choose another with the annotation \
                  kuma.io/application-probe-proxy-port"
             );
+            let mut drain_path = format!("/drained?timeout={drain_seconds}");
             for pointer in HANDLERS {
                 let Some(handler) = container.pointer_mut(pointer) else { continue };
                 let Some(mut request) = take_request(handler, &ports).context(pointer)? else {
@@ -68,6 +69,9 @@ pub(super) fn rewrite(
                     request["port"] != agent_port,
                     "{pointer}: the sidecar needs port {agent_port}"
                 );
+                if pointer == "/livenessProbe" {
+                    drain_path += &format!("&liveness={}", requests.len());
+                }
                 let id = request_id(&key, requests.len());
                 handler["httpGet"] = json!({"path": format!("/probes/{id}"), "port": agent_port});
                 request["id"] = id.into();
@@ -75,9 +79,8 @@ pub(super) fn rewrite(
             }
             let has_hook = container.pointer("/lifecycle/preStop").is_some_and(|it| !it.is_null());
             if waits_for_drain && list == "containers" && !has_hook {
-                let path = format!("/drained?timeout={drain_seconds}");
                 container["lifecycle"]["preStop"] =
-                    json!({"httpGet": {"path": path, "port": agent_port}});
+                    json!({"httpGet": {"path": drain_path, "port": agent_port}});
                 has_drain_hook = true;
             }
         }

@@ -1,6 +1,7 @@
 //! Changes of the injected containers' resources, without which a namespace would reject the pod.
 //!
-//! They get limits only where a ResourceQuota requires them. Elsewhere, a default limit would throttle the proxy, and could exceed the maximum of a LimitRange.
+//! They get limits only where a ResourceQuota requires them. Elsewhere, a default limit would throttle the proxy,
+//! and could exceed the maximum of a LimitRange.
 
 use anyhow::{Context as _, Result};
 use kube::Client;

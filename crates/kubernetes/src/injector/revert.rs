@@ -60,7 +60,7 @@ pub(super) fn without_injection(pod: &Value) -> Value {
 fn restore_grace_period(pod: &mut Value) {
     let timeout = items(&pod["spec"]["containers"]).iter().find_map(|container| {
         let path = text(&container["lifecycle"]["preStop"]["httpGet"]["path"]);
-        path.strip_prefix("/drained?timeout=")?.parse::<u64>().ok()
+        path.strip_prefix("/drained?timeout=")?.split('&').next()?.parse::<u64>().ok()
     });
     let total = pod["spec"]["terminationGracePeriodSeconds"].as_u64();
     let Some((timeout, total)) = timeout.zip(total) else { return };

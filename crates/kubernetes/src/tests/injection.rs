@@ -182,6 +182,17 @@ fn drain_hook_times_out_after_half_of_the_grace_period() {
 }
 
 #[test]
+fn drain_hook_names_the_liveness_probe_of_its_container() {
+    let probe = json!({"tcpSocket": {"port": 81}});
+    let probes = json!({"readinessProbe": probe, "livenessProbe": probe});
+    let (pod, _) = inject(&json!({}), &probes).unwrap();
+
+    let hook = &pod["spec"]["containers"][0]["lifecycle"]["preStop"];
+    assert_eq!(hook["httpGet"]["path"], "/drained?timeout=15&liveness=1");
+    assert_eq!(inject(&pod, &json!({})).unwrap().0, pod);
+}
+
+#[test]
 fn pod_overrides_the_default_for_denied_connections() {
     const NAME: &str = "HIGUMA_CLOSE_DENIED_CONNECTIONS";
     let opt_out =

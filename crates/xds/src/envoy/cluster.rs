@@ -21,7 +21,7 @@ use prost::Message as _;
 use super::message::{
     address, ads, boolean, duration, host_metadata, limit, pack, text_value, uint32, unless_default,
 };
-use super::{health, internal, protocol, tls};
+use super::{forward_proxy, health, internal, protocol, tls};
 use crate::config::{Encoded, NamedResource, References, digest};
 use crate::names;
 use crate::plan::{ClusterPlan, Discovery, HttpPool, Server};
@@ -150,6 +150,11 @@ fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
             // Socket options fail on an internal connection.
             cluster.upstream_connection_options = None;
             (DiscoveryType::Static, Some(vec![(0, internal::endpoint(&plan.name))]))
+        }
+        Discovery::HostName => {
+            cluster.lb_policy = pb::cluster::LbPolicy::ClusterProvided.into();
+            cluster.cluster_discovery_type = Some(forward_proxy::cluster_type());
+            return;
         }
         Discovery::Servers(servers) => {
             let is_http2 = plan.http.is_some_and(|pool| pool.is_http2);

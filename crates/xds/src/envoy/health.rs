@@ -17,6 +17,7 @@ use super::protocol;
 use crate::names::HEALTH_CHECK_HEADER;
 use crate::plan::ClusterPlan;
 
+pub(super) const GRPC_CHECK_PATH: &str = "/grpc.health.v1.Health/Check";
 /// The value of `grpc.health.v1.HealthCheckResponse.status` for a healthy server.
 const SERVING: i32 = 1;
 /// The status that Envoy expects of an HTTP check by default.
@@ -233,7 +234,7 @@ fn grpc_check(service: &str, authority: String, codec: CodecClientType) -> check
 
     check::HttpHealthCheck {
         host: authority,
-        path: "/grpc.health.v1.Health/Check".to_owned(),
+        path: GRPC_CHECK_PATH.to_owned(),
         method: core::RequestMethod::Post.into(),
         request_headers_to_add: vec![
             header("content-type", "application/grpc", false),

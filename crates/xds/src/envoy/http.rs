@@ -14,7 +14,7 @@ use higuma_policy::plan::UNDELIVERED_HEADER;
 use super::message::{ads, header, inline_text, pack, seconds, uint32};
 use super::{access_log, failures, filter, limits, protocol, rbac, tracing};
 use crate::names;
-use crate::plan::{Direction, HttpPlan};
+use crate::plan::{Availability, Direction, HttpPlan};
 
 const NO_LIMIT: i64 = 0;
 /// After this an mTLS connection accepts no new requests, while its open streams continue. Certificates are verified
@@ -135,14 +135,34 @@ fn drain_after_undelivered() -> hcm::HttpFilter {
     http_filter(LUA_FILTER, pack(lua))
 }
 
-/// Returns the configuration with which a virtual host makes that filter drain every connection. Unlike a change of
-/// the listener, it closes no connection that still has streams.
-pub(super) fn drain_after_every_response() -> (String, Any) {
-    let code = "function envoy_on_response(response)\n  \
-                response:streamInfo():drainConnectionUponCompletion()\nend\n";
-    let source = lua_per_route::Override::SourceCode(inline_text(code.to_owned()));
+/// Returns the script with which a virtual host replaces that filter's, if it needs one. Unlike a change of the
+/// listener, it closes no connection that still has streams.
+pub(super) fn for_availability(availability: Availability) -> Option<(String, Any)> {
+    const DRAIN: &str = "function envoy_on_response(response)\n  \
+                         response:streamInfo():drainConnectionUponCompletion()\nend\n";
+
+    let code = match availability {
+        Availability::Ready => return None,
+        Availability::Draining => DRAIN.to_owned(),
+        Availability::Unready => refuse_proxies(),
+        Availability::OutOfService => refuse_proxies() + DRAIN,
+    };
+    let source = lua_per_route::Override::SourceCode(inline_text(code));
     let config = LuaPerRoute { r#override: Some(source), ..Default::default() };
-    (LUA_FILTER.to_owned(), pack(config))
+    Some((LUA_FILTER.to_owned(), pack(config)))
+}
+
+/// Returns a script that refuses requests as undelivered. Only a proxy that can choose another instance sends an SNI.
+fn refuse_proxies() -> String {
+    format!(
+        r#"function envoy_on_request(request)
+  if request:connection():ssl() and request:streamInfo():requestedServerName() ~= "" then
+    request:streamInfo():drainConnectionUponCompletion()
+    request:respond({{[":status"] = "503", ["{UNDELIVERED_HEADER}"] = "true"}}, "the instance is not ready\n")
+  end
+end
+"#
+    )
 }
 
 /// Builds the base connection manager. `chains` adds the policy's timeouts.

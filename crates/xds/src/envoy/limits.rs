@@ -114,6 +114,16 @@ pub(super) fn requests(
         .collect()
 }
 
+/// Returns a route's configuration that turns off the filters of [`requests`].
+pub(super) fn exempt_from(filters: &[(String, Any)]) -> Vec<(String, Any)> {
+    let config = pack(LocalRateLimit {
+        stat_prefix: STAT_PREFIX.to_owned(),
+        token_bucket: bucket(UNLIMITED),
+        ..Default::default()
+    });
+    filters.iter().map(|(name, _)| (name.clone(), config.clone())).collect()
+}
+
 /// Adds a bucket for the requests that meet `own`, and none of the `earlier` conditions.
 fn add_client(
     config: &mut LocalRateLimit,

@@ -111,8 +111,9 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
         Handler::Redirected(unmatched) => {
             let clusters =
                 unmatched.allowed.iter().map(|(_, cluster)| cluster).chain(&unmatched.others);
+            let by_name = unmatched.resolves_names().then(|| names::PASSTHROUGH_BY_NAME.into());
             let listener = passthrough::listener(listener(plan, |_| Vec::new()), plan, unmatched);
-            Encoded::new(listener, References::clusters(clusters.cloned()))
+            Encoded::new(listener, References::clusters(clusters.cloned().chain(by_name)))
         }
         Handler::Probes(route) => {
             let refs = References { routes: vec![route.clone()], ..References::default() };

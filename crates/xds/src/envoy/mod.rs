@@ -13,6 +13,7 @@ pub(crate) mod chains;
 mod cluster;
 mod failures;
 mod filter;
+mod forward_proxy;
 mod handshake;
 mod health;
 mod http;

@@ -25,9 +25,9 @@ use higuma_policy::plan::{Host, Limit, PassthroughMatch, PassthroughProtocol};
 use super::listener::tls_inspector;
 use super::matcher::{first_of, is, predicate, select};
 use super::message::{boolean, cidr, inline_text, pack, seconds};
-use super::{failures, filter, http, internal};
+use super::{failures, filter, forward_proxy, http, internal};
 use crate::names;
-use crate::plan::{Direction, ListenerPlan, Refusal, Unmatched};
+use crate::plan::{Direction, ListenerPlan, Refusal, Unmatched, VipAction, VipRule};
 
 /// A client that waits for its server's greeting is delayed by this on an inspected port.
 const INSPECTION_TIMEOUT_SECS: i64 = 1;
@@ -38,7 +38,7 @@ const SERVER_FIRST_PORTS: [u16; 8] = [21, 22, 25, 110, 143, 587, 3306, 4222];
 
 type Allowed = (PassthroughMatch, Arc<str>);
 
-/// Completes a listener. It never passes a VIP through. Chains are selected by a matcher, so that a
+/// Completes a listener. It never connects to a VIP. Chains are selected by a matcher, so that a
 /// change of one destination keeps the connections to others.
 pub(super) fn listener(
     mut listener: pb::Listener,
@@ -64,8 +64,18 @@ pub(super) fn listener(
             chains.push(chain);
         }
     };
+    for VipRule { address, port, action } in &unmatched.vips {
+        let chain = match action {
+            VipAction::Refuse => tcp_chain(&Err(Refusal::NotReachable)),
+            VipAction::Inspect => tcp_chain(&unmatched.others),
+            VipAction::Resolve(name) => resolving_chain(name),
+        };
+        let mut conditions = vec![is_within(vec![cidr((*address).into(), 32)])];
+        conditions.extend(port.map(has_port));
+        add(conditions, chain);
+    }
     let is_ipv4 = plan.address.0.is_ipv4();
-    let vips = (plan.direction == Direction::Outbound && is_ipv4)
+    let vips = (plan.direction == Direction::Outbound && is_ipv4 && !plan.is_internal)
         .then(|| cidr(vip::RANGE.0.into(), vip::RANGE.1));
     let host =
         |ip: &IpAddr| (ip.is_ipv4() == is_ipv4).then(|| cidr(*ip, if is_ipv4 { 32 } else { 128 }));
@@ -116,10 +126,12 @@ fn is_within(cidr_ranges: Vec<CidrRange>) -> Predicate {
     predicate(pack(input::DestinationIpInput {}), single_predicate::Matcher::CustomMatch(matcher))
 }
 
+fn has_port(port: u16) -> Predicate {
+    is(pack(input::DestinationPortInput {}), MatchPattern::Exact(port.to_string()))
+}
+
 fn conditions(PassthroughMatch { host, port, protocol }: &PassthroughMatch) -> Vec<Predicate> {
-    let port = port.map(|port| {
-        is(pack(input::DestinationPortInput {}), MatchPattern::Exact(port.to_string()))
-    });
+    let port = port.map(has_port);
     let transport = |name: &str| {
         is(pack(input::TransportProtocolInput {}), MatchPattern::Exact(name.to_owned()))
     };
@@ -160,18 +172,24 @@ fn tcp_chain(to: &Result<Arc<str>, Refusal>) -> pb::FilterChain {
     }
 }
 
+fn resolving_chain(name: &str) -> pb::FilterChain {
+    let mut chain = tcp_chain(&Ok(names::PASSTHROUGH_BY_NAME.into()));
+    chain.name = format!("{}:{name}", chain.name);
+    chain.filters.splice(..0, forward_proxy::filters(name));
+    chain
+}
+
 /// Builds the chain for all HTTP names of a port, or for those without one.
 fn http_chain(port: Option<u16>, allowed: &[Allowed]) -> pb::FilterChain {
     let host = |name: &str, action| {
         let path_specifier = Some(route::route_match::PathSpecifier::Prefix("/".to_owned()));
         let r#match = Some(route::RouteMatch { path_specifier, ..Default::default() });
         let routes = vec![route::Route { r#match, action: Some(action), ..Default::default() }];
-        route::VirtualHost {
-            name: name.to_owned(),
-            domains: vec![name.to_owned()],
-            routes,
-            ..Default::default()
+        let mut domains = vec![name.to_owned()];
+        if name != "*" {
+            domains.push(format!("{name}."));
         }
+        route::VirtualHost { name: name.to_owned(), domains, routes, ..Default::default() }
     };
     let mut seen = BTreeSet::new();
     let hosts = allowed.iter().filter_map(|(entry, cluster)| {

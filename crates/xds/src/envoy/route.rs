@@ -7,7 +7,7 @@ use envoy_types::pb::envoy::config::core::v3 as core;
 use envoy_types::pb::envoy::config::route::v3 as pb;
 use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::{Rbac, RbacPerRoute};
 use envoy_types::pb::envoy::r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher};
-use envoy_types::pb::google::protobuf::{BoolValue, UInt64Value};
+use envoy_types::pb::google::protobuf::{Any, BoolValue, UInt64Value};
 use higuma_policy::Destination;
 use higuma_policy::plan::{
     Action, Backend, Forward, HashPolicy, HashSource, HeaderMatch, HostRewrite, Limit, Mirror,
@@ -22,7 +22,7 @@ use super::message::{
     uint32, unless_default,
 };
 use super::rbac::{self, RbacRules};
-use super::{limits, retries, tracing};
+use super::{health, limits, retries, tracing};
 use crate::config::{Encoded, NamedResource, References, digest};
 use crate::names;
 use crate::plan::RouteTable;
@@ -83,11 +83,9 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
     if let Some(default) = routes.last()
         && (!filters.is_empty() || plan.routes.iter().any(|route| !route.faults.is_empty()))
     {
-        health_checks = health_check_route(default, plan);
+        health_checks = health_check_routes(default, plan);
     }
-    if plan.drains_connections {
-        filters.push(http::drain_after_every_response());
-    }
+    filters.extend(http::for_availability(plan.availability));
     if let Some(RbacRules { rules, shadow }) = plan.authorization.as_ref().map(rbac::build_rules) {
         let rbac = Some(Rbac { rules: Some(rules), shadow_rules: shadow, ..Default::default() });
         filters.push((RBAC_FILTER.to_owned(), pack(RbacPerRoute { rbac })));
@@ -103,18 +101,31 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
         .concat()
 }
 
-/// Encodes a copy of the default route for health checks. It has no faults, and its own token buckets, so that checks
-/// and calls cannot use up each other's rate limits. Exempting checks would let a client that forges them evade all limits.
-fn health_check_route(default: &pb::Route, plan: &RouteTable) -> Vec<u8> {
+/// Encodes copies of the default route for health checks. They have no faults, and their own token buckets, so that
+/// checks and calls cannot use up each other's rate limits. Exempting all checks would let a client that forges them
+/// evade the limits. A gRPC check is exempt, because it has a fixed path, and needs the server's own response.
+fn health_check_routes(default: &pb::Route, plan: &RouteTable) -> Vec<u8> {
     let mut route = default.clone();
     let is_check = HeaderMatch::new(names::HEALTH_CHECK_HEADER, ValueMatch::Present);
     route.r#match.get_or_insert_default().headers.push(header_matcher(&is_check));
 
     let status = Some(limits::LIMITED_CHECK_STATUS);
     let rate_limits = limits::requests(&plan.limits, plan.authorization.is_some(), status);
-    let mut encoded = route.encode_to_vec();
-    encoded.extend(map_field(ROUTE_FILTERS, &rate_limits));
-    field(ROUTES, &encoded)
+    let encode = |route: &pb::Route, filters: &[(String, Any)]| {
+        let mut encoded = route.encode_to_vec();
+        encoded.extend(map_field(ROUTE_FILTERS, filters));
+        field(ROUTES, &encoded)
+    };
+
+    let mut encoded = Vec::new();
+    if !rate_limits.is_empty() {
+        let mut grpc = route.clone();
+        let path = pb::route_match::PathSpecifier::Path(health::GRPC_CHECK_PATH.to_owned());
+        grpc.r#match.get_or_insert_default().path_specifier = Some(path);
+        encoded = encode(&grpc, &limits::exempt_from(&rate_limits));
+    }
+    encoded.extend(encode(&route, &rate_limits));
+    encoded
 }
 
 /// Removes and returns the retry policy of several routes, if all have the same. It is most of a

@@ -71,6 +71,8 @@ pub(crate) enum Discovery {
     OriginalDestination,
     /// The internal listener with the cluster's name.
     InternalListener,
+    /// The host name and port that a connection's filter chain selects.
+    HostName,
 }
 
 /// The HTTP connections of a cluster.

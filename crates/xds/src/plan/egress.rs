@@ -27,9 +27,9 @@ use super::costs::CLUSTER_BYTES;
 use super::inbound::{route_to, routes};
 use super::ingress::ROUTE_BYTES;
 use super::{
-    Address, Authorization, ClusterPlan, Direction, Discovery, EgressChain, FilterKind, FilterPlan,
-    Handler, HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan, RouteTable, WholeProxy,
-    health_check_keys, policy_key,
+    Address, Authorization, Availability, ClusterPlan, Direction, Discovery, EgressChain,
+    FilterKind, FilterPlan, Handler, HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan,
+    RouteTable, WholeProxy, health_check_keys, policy_key,
 };
 use crate::cache::Shared;
 use crate::moves::PermittedServers;
@@ -698,7 +698,7 @@ impl Egress<'_> {
             limits: std::mem::take(&mut inbound.request_limits),
             authorization: Some(mtls.clone()),
             rewrites_host: true,
-            drains_connections: false,
+            availability: Availability::Ready,
             add_to_requests: None,
             remove_from_requests: PRIVATE_HEADERS,
             remove_from_responses: &[UNDELIVERED_HEADER],

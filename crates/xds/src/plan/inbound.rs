@@ -11,8 +11,8 @@ use higuma_policy::plan::{
 use higuma_policy::{Destination, Protocol, Report, Selection, Tags};
 
 use super::{
-    Address, Authorization, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HttpPlan,
-    ListenerPlan, RouteTable, Sidecar, SkipReason, policy_key,
+    Address, Authorization, Availability, ClusterPlan, Direction, FilterKind, FilterPlan, Handler,
+    HttpPlan, ListenerPlan, RouteTable, Sidecar, SkipReason, policy_key,
 };
 use crate::cache::Shared;
 use crate::names;
@@ -123,16 +123,21 @@ impl Sidecar<'_> {
         applications
     }
 
-    /// Returns whether an address has inbounds, of which none is ready. A pod must also be terminating: Kubernetes
-    /// keeps the connections of one that is only unready, and its clients could not open new ones.
-    fn is_out_of_service(&self, (_, port): Address) -> bool {
-        if self.mesh.is_running_pod(&self.proxy.key) {
-            return false;
-        }
-
+    /// Returns the availability of the inbounds that share an address.
+    fn availability(&self, (_, port): Address) -> Availability {
         let inbounds = self.dataplane.networking.inbound.iter();
         let mut on_port = inbounds.filter(|inbound| inbound.port == port).peekable();
-        on_port.peek().is_some() && !on_port.any(Inbound::is_ready)
+        if on_port.peek().is_none() || on_port.any(Inbound::is_ready) {
+            return Availability::Ready;
+        }
+
+        if self.mesh.is_running_pod(&self.proxy.key) {
+            Availability::Unready
+        } else if self.mesh.serves_while_terminating(&self.proxy.key) {
+            Availability::Draining
+        } else {
+            Availability::OutOfService
+        }
     }
 
     pub(super) fn application_cluster(
@@ -190,7 +195,7 @@ impl Sidecar<'_> {
                 routes: routes(&inbound.route, &plan, mtls.is_some()),
                 limits: std::mem::take(&mut plan.request_limits),
                 rewrites_host: false,
-                drains_connections: self.is_out_of_service(inbound.address),
+                availability: self.availability(inbound.address),
                 add_to_requests: None,
                 authorization: mtls.clone(),
                 remove_from_requests: PROXY_REQUEST_HEADERS,

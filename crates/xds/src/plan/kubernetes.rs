@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use higuma_policy::plan::{Host, Passthrough, PassthroughMatch, PassthroughProtocol};
 
+use super::passthrough::host_matches;
 use super::{Direction, Sidecar, UnmeshedAccess};
 use crate::world::{ClusterAddress, ServiceFacts};
 
@@ -81,12 +82,8 @@ fn allows(entry: &PassthroughMatch, address: &ClusterAddress) -> bool {
 
     match &entry.host {
         Host::Network(network) => address.ips.iter().any(|ip| network.contains(ip)),
-        Host::Name(pattern) => ["svc", "svc.cluster.local"].iter().any(|domain| {
-            let name = format!("{}.{domain}", address.name);
-            match pattern.strip_prefix('*') {
-                Some(suffix) => name.ends_with(suffix),
-                None => name == *pattern,
-            }
-        }),
+        Host::Name(_) => ["svc", "svc.cluster.local"]
+            .iter()
+            .any(|domain| host_matches(&entry.host, &format!("{}.{domain}", address.name))),
     }
 }

@@ -41,8 +41,9 @@ pub use inspect::{InboundInspection, Inspection, OutboundInspection};
 pub(crate) use logs::log_size;
 pub(crate) use outbound::{BoundOutbound, Discarded, Outbound};
 pub(crate) use resources::{
-    Address, Authorization, Direction, EgressChain, FilterKind, FilterPlan, Handler, HostnamePlan,
-    HttpPlan, ListenerPlan, Refusal, RouteTable, Unmatched, UnmeshedAccess,
+    Address, Authorization, Availability, Direction, EgressChain, FilterKind, FilterPlan, Handler,
+    HostnamePlan, HttpPlan, ListenerPlan, Refusal, RouteTable, Unmatched, UnmeshedAccess,
+    VipAction, VipRule,
 };
 pub(crate) use whole::WholeProxy;
 

@@ -210,6 +210,8 @@ pub(crate) enum Handler {
 pub(crate) struct Unmatched {
     /// Destinations that are always refused.
     pub(crate) closed: Arc<[IpAddr]>,
+    /// The exceptions to the rule that VIPs are refused. The first that matches applies.
+    pub(crate) vips: Vec<VipRule>,
     /// Allowed destinations, each with its cluster.
     pub(crate) allowed: Vec<(PassthroughMatch, Arc<str>)>,
     /// The cluster for all others, or the reason they are refused.
@@ -217,10 +219,33 @@ pub(crate) struct Unmatched {
 }
 
 impl Unmatched {
+    /// Returns whether it needs the cluster [`names::PASSTHROUGH_BY_NAME`].
+    pub(crate) fn resolves_names(&self) -> bool {
+        self.vips.iter().any(|rule| matches!(rule.action, VipAction::Resolve(_)))
+    }
+
     /// Returns whether a match depends on the first bytes that the client sends.
     pub(crate) fn needs_inspection(entry: &PassthroughMatch) -> bool {
         !matches!(entry.protocol, PassthroughProtocol::Tcp | PassthroughProtocol::Mysql)
     }
+}
+
+/// What happens to a connection to the VIP of an ExternalService's host name, if it has no listener.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct VipRule {
+    pub(crate) address: Ipv4Addr,
+    /// `None` matches any port.
+    pub(crate) port: Option<u16>,
+    pub(crate) action: VipAction,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum VipAction {
+    Refuse,
+    /// Treats it like a connection to any other address, for a match that resolves the name itself.
+    Inspect,
+    /// Passes it through to the same port of this host name.
+    Resolve(Arc<str>),
 }
 
 /// The reason a redirected connection is closed.
@@ -261,12 +286,25 @@ pub(crate) struct RouteTable {
     pub(crate) limits: Vec<(Client, Option<RequestLimit>)>,
     /// Whether a request to a server with a DNS name gets that as its host, unless its route sets one.
     pub(crate) rewrites_host: bool,
-    /// Whether each response asks its client to reconnect, and so to choose another instance.
-    pub(crate) drains_connections: bool,
+    pub(crate) availability: Availability,
     /// Headers that only proxies exchange.
     pub(crate) add_to_requests: Option<HeaderUpdate>,
     pub(crate) remove_from_requests: &'static [&'static str],
     pub(crate) remove_from_responses: &'static [&'static str],
+}
+
+/// What an inbound does with the requests on its open connections, which an ingress does not balance.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub(crate) enum Availability {
+    #[default]
+    Ready,
+    /// Each response asks its client to reconnect, and so to choose another instance.
+    Draining,
+    /// The application may hang, so other proxies are told at once to choose another instance. Clients that call the
+    /// instance's own address are served, as Kubernetes does with the connections to an unready pod.
+    Unready,
+    /// Like [`Self::Unready`], but those clients are asked to reconnect.
+    OutOfService,
 }
 
 /// A host name and its VIP.

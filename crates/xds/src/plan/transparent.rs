@@ -120,7 +120,10 @@ impl<'a> Sidecar<'a> {
             direction == Direction::Outbound && (passthrough.is_ok() || !allowed.is_empty());
         let closed =
             if is_open { self.mesh.closed_ips_for(&self.proxy.key) } else { Arc::default() };
-        let unmatched = Unmatched { closed, allowed, others: passthrough };
+        let mut unmatched = Unmatched { closed, vips: Vec::new(), allowed, others: passthrough };
+        if is_open && address.0.is_ipv4() {
+            self.add_vip_rules(&mut unmatched);
+        }
         let handler = Handler::Redirected(self.defer_inspection(address, unmatched));
         let listener = ListenerPlan::new(self.proxy, direction, address, handler);
         self.plan.listeners.push(self.world.cache().listeners.intern(&listener));

@@ -106,6 +106,20 @@ fn add_resource(key: &Key, before: &World, after: &World, affected: &mut Affecte
         }
         // A zone token may have been revoked, and a stream checks its token whenever it replans.
         Kind::GlobalSecret => affected.ingresses = true,
+        // Every transparent proxy has rules for the ports of its server's host name.
+        Kind::ExternalService => {
+            let named_servers = |mesh: Option<&MeshWorld>| {
+                let external = mesh?.externals.get(key).filter(|it| it.intercepts_address())?;
+                let mut servers = external.servers().endpoints;
+                servers.retain(|server| after.vips.contains_key(server.address.as_str()));
+                Some(servers).filter(|servers| !servers.is_empty())
+            };
+            if named_servers(meshes.0) != named_servers(meshes.1)
+                && let Some(mesh) = meshes.1
+            {
+                affected.proxies.extend(mesh.scopes.keys().cloned());
+            }
+        }
         Kind::ClusterService => after.add_cluster_service_users(key.name(), before, affected),
         Kind::Dataplane => {
             let lookup = |mesh: Option<&MeshWorld>| {

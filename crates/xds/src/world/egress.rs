@@ -17,7 +17,7 @@ use super::subset::{
 };
 use super::tag_index::TagIndex;
 use super::update::decode;
-use super::{MeshWorld, World};
+use super::{MeshWorld, Presence, World};
 use crate::plan::Address;
 use crate::proxy::Problem;
 
@@ -29,9 +29,7 @@ const LOCALITY: &str = "egress";
 pub(crate) struct Egress {
     pub(crate) key: Key,
     pub(crate) address: Address,
-    /// Whether it is silent or not listening yet, and therefore tried last.
-    pub(crate) is_last_resort: bool,
-    is_starting: bool,
+    pub(crate) presence: Presence,
 }
 
 impl World {
@@ -60,14 +58,15 @@ impl World {
         mesh.uses_egress() && !self.bypasses_egresses
     }
 
-    /// Returns the egresses that sidecars get. One that is starting would fail their health checks until the next
-    /// interval, so it is included only if no other one serves.
+    /// Returns the egresses that sidecars get.
     pub(super) fn published_egresses(&self) -> Arc<[Egress]> {
-        let has_starting = self.egresses.iter().any(|egress| egress.is_starting);
-        if !has_starting || self.egresses.iter().all(|egress| egress.is_last_resort) {
+        let has_any = |presence| self.egresses.iter().any(|egress| egress.presence == presence);
+        if !has_any(Presence::Starting) || !has_any(Presence::Serving) {
             return self.egresses.clone();
         }
-        self.egresses.iter().filter(|egress| !egress.is_starting).cloned().collect()
+
+        let started = self.egresses.iter().filter(|egress| egress.presence != Presence::Starting);
+        started.cloned().collect()
     }
 
     /// Replaces or removes a ZoneEgress.
@@ -87,8 +86,7 @@ impl World {
             Ok(Egress {
                 key: key.clone(),
                 address: (ips[0], networking.port),
-                is_last_resort: resource.is_silent() || resource.is_starting(),
-                is_starting: resource.is_starting(),
+                presence: Presence::of(resource),
             })
         };
         let new = resource.map(parse).transpose();
@@ -356,14 +354,14 @@ pub(super) fn through(
         remote.iter().filter(|((priority, _), _)| priority == best).flat_map(|(_, all)| all);
     let total: u64 = ingresses.clone().map(|ingress| ingress.weight).sum();
     let are_degraded = ingresses.clone().all(|ingress| ingress.degraded);
-    let serving = egresses.iter().filter(|egress| !egress.is_last_resort).count();
+    let serving = egresses.iter().filter(|egress| !egress.presence.is_last_resort()).count();
     let weight = (total / serving.max(1) as u64).max(1);
 
     let mut localities = Localities::new();
     for egress in egresses.iter().filter(|egress| !is_used(egress.address)) {
         let (address, port) = egress.address;
-        let degraded = are_degraded || egress.is_last_resort;
-        let priority = if egress.is_last_resort { LAST_RESORT_EGRESS } else { *best };
+        let degraded = are_degraded || egress.presence.is_last_resort();
+        let priority = if egress.presence.is_last_resort() { LAST_RESORT_EGRESS } else { *best };
         let endpoints = localities.entry((priority, LOCALITY.into())).or_default();
         endpoints.push(Endpoint { address, port, weight, degraded });
     }

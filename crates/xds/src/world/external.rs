@@ -398,7 +398,7 @@ pub(super) fn add_egresses(
                 service_port: 0,
                 tags: Arc::new(external.tags.clone()),
                 ready: true,
-                silent: egress.is_last_resort,
+                silent: egress.presence.is_last_resort(),
                 terminating: false,
             };
             members.insert((external.key.clone(), index), instance);

@@ -46,6 +46,14 @@ pub struct HostClaim {
     pub zone: Option<Arc<str>>,
 }
 
+/// The host name of an ExternalService's server, which transparent proxies resolve to a VIP.
+pub(crate) struct InterceptedName {
+    pub(crate) name: Arc<str>,
+    pub(crate) address: Ipv4Addr,
+    /// The ports that ExternalServices declare.
+    pub(crate) ports: BTreeSet<u16>,
+}
+
 impl HostClaim {
     /// Returns the service, or for a port its resource, that would hold the name.
     pub fn holder(&self) -> &str {
@@ -125,6 +133,26 @@ impl World {
         let vips = self.public_names.iter().filter_map(|name| Some((name, self.vips.get(name)?)));
         vips.filter(move |(_, vip)| vip.services.contains_key(mesh))
             .map(|(name, vip)| (name, vip.address))
+    }
+
+    /// Returns those of the [public names](Self::public_names) that belong to the servers of ExternalServices.
+    pub(crate) fn intercepted_names(&self, mesh: &str) -> Vec<InterceptedName> {
+        let mut ports_by_name = BTreeMap::<String, BTreeSet<u16>>::new();
+        let externals = self.mesh(mesh).into_iter().flat_map(|mesh| mesh.externals.values());
+        for external in externals.filter(|external| external.intercepts_address()) {
+            higuma_meter::checkpoint();
+            for server in external.servers().endpoints {
+                ports_by_name.entry(server.address).or_default().insert(server.port);
+            }
+        }
+
+        let mut names = Vec::new();
+        for (name, address) in self.public_names(mesh) {
+            if let Some(ports) = ports_by_name.remove(&**name) {
+                names.push(InterceptedName { name: name.clone(), address, ports });
+            }
+        }
+        names
     }
 
     /// Returns each generator that selects a service, with the host name or the template's error.

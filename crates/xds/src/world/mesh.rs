@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use higuma_model::labels::{POD_UID, SERVING, TERMINATING};
 use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Outbound, Prometheus, Tags};
 use higuma_model::{Key, Kind, Resource};
 use higuma_policy::identity::{Identities, MeshIdentity, MeshTrust};
@@ -205,9 +206,14 @@ impl MeshWorld {
     /// Returns whether a proxy belongs to a pod that is not terminating.
     pub(crate) fn is_running_pod(&self, key: &Key) -> bool {
         self.labels.get(key).is_some_and(|resource| {
-            resource.labels.contains_key(higuma_model::labels::POD_UID)
-                && !resource.labels.contains_key(higuma_model::labels::TERMINATING)
+            resource.labels.contains_key(POD_UID) && !resource.labels.contains_key(TERMINATING)
         })
+    }
+
+    /// Returns whether a proxy belongs to a terminating pod that passes its readiness probe.
+    pub(crate) fn serves_while_terminating(&self, key: &Key) -> bool {
+        let state = self.labels.get(key).and_then(|resource| resource.labels.get(TERMINATING));
+        state.is_some_and(|state| state == SERVING)
     }
 
     /// Returns the name under which a Dataplane's calls are shown: its first service, or its own name.

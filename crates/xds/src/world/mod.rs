@@ -38,7 +38,7 @@ use std::sync::Arc;
 
 use higuma_meter::Limits;
 use higuma_model::spec::{MtlsProgress, Vip, ZoneIngress, ZoneStatus};
-use higuma_model::{ClusterVersion, Delta, Key, Loopback, Quotas, Snapshot, vip};
+use higuma_model::{ClusterVersion, Delta, Key, Loopback, Quotas, Resource, Snapshot, vip};
 use imbl::{OrdMap, OrdSet};
 
 pub use address::Hosts;
@@ -52,6 +52,7 @@ pub(crate) use catalog::lookup_key;
 pub(crate) use cluster::ClusterAddress;
 pub(crate) use egress::RouteBudget;
 pub(crate) use external::External;
+pub(crate) use hostnames::InterceptedName;
 pub(crate) use mesh::MeshWorld;
 pub(crate) use owner::ServiceOwner;
 pub(crate) use service::{Instance, MeshSettings, Service, ServiceFacts, includes};
@@ -128,13 +129,40 @@ pub(crate) enum VipClaim {
     TakenBy(String),
 }
 
+/// Whether an ingress or an egress is known to accept connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Presence {
+    Serving,
+    /// It does not listen yet. While another one serves, it is omitted: it would fail a health check, and get no
+    /// traffic until the next one.
+    Starting,
+    /// It lost contact with its control plane, and may or may not be running.
+    Silent,
+}
+
+impl Presence {
+    fn of(proxy: &Resource) -> Self {
+        if proxy.is_starting() {
+            Self::Starting
+        } else if proxy.is_silent() {
+            Self::Silent
+        } else {
+            Self::Serving
+        }
+    }
+
+    fn is_last_resort(self) -> bool {
+        self != Self::Serving
+    }
+}
+
 /// A ZoneIngress and the zone that it belongs to.
 #[derive(Debug)]
 pub(crate) struct Ingress {
     pub(crate) key: Key,
     pub(crate) zone: Arc<str>,
     pub(crate) spec: ZoneIngress,
-    pub(crate) silent: bool,
+    pub(crate) presence: Presence,
 }
 
 impl World {

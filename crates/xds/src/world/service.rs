@@ -11,6 +11,7 @@ use higuma_policy::services::ServicePort;
 use higuma_policy::{Destination, NAMESPACE_LABEL};
 use imbl::OrdMap;
 
+use super::Presence;
 use super::cluster::ClusterAddress;
 use super::egress::{Egress, RouteRequest};
 use super::external::External;
@@ -71,8 +72,7 @@ pub(crate) struct RemoteEndpoints {
     pub(crate) status: ZoneStatus,
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) port: u16,
-    /// The ingress lost contact with its control plane.
-    pub(crate) silent: bool,
+    pub(crate) presence: Presence,
     /// A count of 0 means that all instances of the set are silent.
     pub(crate) sets: Vec<(Arc<Tags>, u32)>,
     /// One set that stands for all: that with the most basic protocol, and the total count.

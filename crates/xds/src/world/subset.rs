@@ -10,8 +10,8 @@ use higuma_model::spec::{Tags, ZoneStatus};
 use higuma_policy::plan::Locality;
 
 use super::address::rank;
-use super::egress;
 use super::service::{Instance, RemoteEndpoints, Service, includes};
+use super::{Presence, egress};
 use crate::config::Encoded;
 use crate::names;
 use crate::proxy::Problem;
@@ -330,7 +330,7 @@ pub(super) fn local_endpoints(service: &Service, local: &Instances, weight: u64)
 /// Another zone's ingresses, each with the number of instances behind it.
 struct RemoteZone {
     status: ZoneStatus,
-    /// A count of 0 means that the ingress, or every instance behind it, is silent.
+    /// A count of 0 means that the ingress is a last resort, or that every instance behind it is silent.
     ingresses: BTreeMap<(IpAddr, u16), u64>,
 }
 
@@ -370,10 +370,19 @@ fn remote_zones(
     let mut zones = BTreeMap::<Arc<str>, RemoteZone>::new();
     let mut owners: BTreeMap<(IpAddr, u16), Arc<str>> =
         local.keys().map(|addr| (*addr, service.settings.zone.clone())).collect();
-    for sets in matching.chunk_by(|a, b| std::ptr::eq(a.remote, b.remote)) {
+
+    let by_ingress = matching.chunk_by(|a, b| std::ptr::eq(a.remote, b.remote));
+    let ingresses = by_ingress.clone().map(|sets| sets[0].remote);
+    let serving = ingresses.filter(|remote| remote.presence == Presence::Serving);
+    let served_zones = BTreeSet::from_iter(serving.map(|remote| &remote.zone));
+
+    for sets in by_ingress {
         let remote = sets[0].remote;
-        let instances: u64 =
-            if remote.silent { 0 } else { sets.iter().map(|set| u64::from(set.instances)).sum() };
+        let instances: u64 = match remote.presence {
+            Presence::Serving => sets.iter().map(|set| u64::from(set.instances)).sum(),
+            Presence::Starting if served_zones.contains(&remote.zone) => continue,
+            Presence::Starting | Presence::Silent => 0,
+        };
         for addr in remote.addresses.iter().map(|address| (*address, remote.port)) {
             let owner = owners.entry(addr).or_insert_with(|| remote.zone.clone());
             if *owner != remote.zone {

@@ -17,7 +17,7 @@ use super::available::ingress_services;
 use super::refresh::{Stale, StaleMeshes};
 use super::scope::bounded_callers;
 use super::service::{Instance, MAX_PORTS, RemoteEndpoints, protocol_of};
-use super::{Ingress, World};
+use super::{Ingress, Presence, World};
 use crate::proxy::Problem;
 
 /// Bounds the services of an ingress times the addresses of its DNS name. Each service gets a sample of those.
@@ -191,8 +191,7 @@ impl World {
             self.track_host(key, &spec.networking.address);
         }
 
-        let silent = resource.is_silent() || resource.is_starting();
-        let ingress = Ingress { zone, key: key.clone(), spec, silent };
+        let ingress = Ingress { zone, key: key.clone(), spec, presence: Presence::of(resource) };
         let ingress = Arc::new(ingress);
         self.ingresses.insert(key.clone(), ingress.clone());
         Ok(ingress)
@@ -469,7 +468,7 @@ impl World {
                 status: self.zone_statuses.get(&zone).copied().unwrap_or_default(),
                 addresses: sample(&addresses, max_addresses, &service),
                 port,
-                silent: ingress.silent,
+                presence: ingress.presence,
                 ports: ports.into_iter().take(MAX_PORTS).copied().collect(),
                 callers: bounded_callers(callers.cloned().collect()),
                 summary: (most_basic.cloned().unwrap_or_default(), total),

@@ -6,6 +6,8 @@ export PATH=$PROGRAMS:$PATH PGCONNECT_TIMEOUT=20 PGUSER=app PGDATABASE=postgres 
 # Two further addresses of the host outside the mesh, which refuse connections. The second bypasses the proxy.
 REFUSING=${OUTSIDE%.*}.201
 EXCLUDED=${OUTSIDE%.*}.202
+# A further address of the VM with the callers.
+SECONDARY=${OUTSIDE%.*}.203
 
 await() { # command...
     local deadline=$((SECONDS + 240))
@@ -89,7 +91,8 @@ serve_applications() {
     mkdir /run/mariadb
     mariadbd --no-defaults --user root --datadir /run/mariadb --socket /run/mariadb/socket \
         --skip-grant-tables --skip-name-resolve --skip-innodb --default-storage-engine MyISAM &
-    etcd --data-dir /run/etcd --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://etcd:2379 &
+    etcd --data-dir /run/etcd --listen-client-urls http://0.0.0.0:2379,http://0.0.0.0:2381 \
+        --advertise-client-urls http://etcd:2379 &
     socat "OPENSSL-LISTEN:8443,fork,verify=0,cert=$WORK/server.crt,key=$WORK/server.key" TCP:127.0.0.1:8080 &
     serve_postgres
 }

@@ -13,11 +13,11 @@ declare -A inbounds=(
     [server]='web:8080:http raw:8081:tcp h2:8082:http2 pool:8084:tcp redis:6379:tcp websocket:8090:http checksum:7000:tcp'
 )
 if has_all_rows; then
-    inbounds[server]+=' postgres:5432:tcp mariadb:3306:tcp etcd:2379:grpc tls:8443:tcp dns:53:tcp'
+    inbounds[server]+=' postgres:5432:tcp mariadb:3306:tcp etcd:2379:grpc etcd-tcp:2381:tcp tls:8443:tcp dns:53:tcp'
 fi
 
 # The remedies of workloads.yaml.
-exclusions=(--exclude-inbound-ports 7002,9100 --exclude-outbound-ports 5433 --exclude-outbound-networks "$EXCLUDED")
+exclusions=(--exclude-inbound-ports 82,7002,9100 --exclude-outbound-ports 5433,9100 --exclude-outbound-networks "$EXCLUDED")
 
 higuma() {
     HOME=$PWD XDG_CONFIG_HOME=$PWD "$HIGUMA" "$@"
@@ -51,6 +51,7 @@ set_up_outside() {
 }
 
 set_up_client() {
+    ip address add "$SECONDARY" dev lo
     echo 'nameserver 127.0.0.53' >/etc/resolv.conf
     background serve_dns --listen-address=127.0.0.53 --server="$OUTSIDE"
     background serve_dns --listen-address=127.0.0.54 --address=/own.test/192.0.2.54
@@ -70,6 +71,8 @@ table inet firewall {
         oif lo accept
         ct state established,related accept
         tcp dport 8086 reject with tcp reset
+        tcp dport 8088 meta skuid != 0 reject with tcp reset
+        tcp dport 8089 meta skuid != { 0, 5678 } reject with tcp reset
         ip daddr 10.77.0.0/16 th dport < 10000 accept
     }
 }
@@ -87,9 +90,27 @@ set_up_server() {
 -A INPUT -i lo -j ACCEPT
 -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
 -A INPUT -p tcp --dport 8085 -j REJECT --reject-with tcp-reset
--A INPUT -p tcp -m multiport --dports 53,2379,3306,5432,6379,7000,7002,8080:8090,8443,9100 -j ACCEPT
+-A INPUT -p tcp -m multiport --dports 53,2379,2381,3306,5432,6379,7000,7002,8080:8090,8443,9100 -j ACCEPT
 -A INPUT -p udp -m multiport --dports 53,7001 -j ACCEPT
 COMMIT
+*nat
+-A PREROUTING -p tcp -m multiport --dports 81,82 -j REDIRECT --to-ports 8080
+COMMIT
+*raw
+-A PREROUTING -p tcp --dport 8081 -j NOTRACK
+-A OUTPUT -p tcp --sport 8081 -j NOTRACK
+COMMIT
+END
+    nft -f - <<END
+table inet firewall {
+    chain prerouting {
+        type filter hook prerouting priority filter; policy drop;
+        iif lo accept
+        ct state established,related accept
+        tcp dport 8087 reject with tcp reset
+        th dport < 10000 accept
+    }
+}
 END
     nft --stateless list ruleset >"$WORK/$HOST.rules"
 }
@@ -106,7 +127,8 @@ set_up_docker() {
     echo container >"$WORK/image/index.html"
     tar -C "$WORK/image" -c . | docker import - httpd
     docker run --detach --name httpd --publish 8080:8081 --publish 8081:8081 --publish 9100:8081 \
-        httpd /busybox httpd -f -p 8081
+        --publish 9101:8081 httpd /busybox httpd -f -p 8081
+    iptables -I DOCKER-USER -p tcp -m conntrack --ctorigdstport 9101 -j REJECT --reject-with tcp-reset
     await http "$DOCKER:8080"
 }
 

@@ -203,6 +203,25 @@
   call: http $OUTSIDE:8086 2>/dev/null; echo exit $?
   expect: exit 7
 
+- name: firewall-blocks-port-before-routing
+  only: vm
+  sample: true
+  from: outside
+  call: http $SERVER:8087 2>/dev/null; echo exit $?
+  expect: exit 7
+
+- name: untracked-inbound
+  only: vm
+  sample: true
+  call: http raw.$DOMAIN:8081
+  expect: hello
+
+- name: docker-firewall-blocks-published-port
+  only: vm
+  from: outside
+  call: or_failed http $DOCKER:9101
+  expect: failed
+
 - name: docker-published-port
   only: vm
   call: http published.$DOMAIN:8080
@@ -338,6 +357,15 @@
     remedy: Declare the port's protocol as `tcp`.
     remedied: http --head raw.$DOMAIN:8081 | grep -io content-type
 
+- name: http-1-on-grpc-port
+  call: http --output /dev/null --write-out '%{http_code}' etcd.$DOMAIN:2379/version
+  expect: '200'
+  difference:
+    description: A port that is declared as `grpc` or `http2` gets all requests as HTTP/2. Some servers, such as etcd, then fail those that are not gRPC.
+    output: '502'
+    remedy: Declare a port that serves both as `tcp`.
+    remedied: http --output /dev/null --write-out '%{http_code}' etcd-tcp.$DOMAIN:2381/version
+
 - name: undeclared-port
   sample: true
   call: or_failed http $SERVER:8083
@@ -359,6 +387,19 @@
     remedy: Give them a port that `--exclude-inbound-ports` lists.
     remedied: http $DOCKER:9100
 
+- name: translated-port
+  only: vm
+  sample: true
+  from: outside
+  pace: fast
+  call: or_failed http $SERVER:81
+  expect: hello
+  difference:
+    description: So it does on a port that the host's own NAT rules forward or redirect, or that its `notrack` rules exempt.
+    output: failed
+    remedy: List that port in `--exclude-inbound-ports`. Its calls then bypass mTLS, even if they lead to an inbound.
+    remedied: http $SERVER:82
+
 - name: call-by-address
   only: vm
   call: or_failed http $SERVER:8080
@@ -368,6 +409,30 @@
     output: failed
     remedy: Call `SERVICE.mesh`.
     remedied: http web.$DOMAIN:8080
+
+- name: firewall-rule-for-user
+  only: vm
+  sample: true
+  call: or_failed http $OUTSIDE:8088
+  expect: hello
+  difference:
+    description: The proxy repeats a connection as its own user, which a firewall rule for the application's user does not allow.
+    output: failed
+    remedy: Allow the proxy's user too.
+    remedied: http $OUTSIDE:8089
+
+- name: bound-source-address
+  only: vm
+  sample: true
+  setup: |
+    keeps_address() { http --interface $SECONDARY $OUTSIDE:$1/client | grep -cFx $SECONDARY; }
+  call: keeps_address 8080
+  expect: '1'
+  difference:
+    description: It also uses the host's default source address, even if the application has bound another.
+    output: '0'
+    remedy: Exclude the destination, with `--exclude-outbound-ports` or `--exclude-outbound-networks`.
+    remedied: keeps_address 9100
 
 - name: immediate-half-close
   only: vm

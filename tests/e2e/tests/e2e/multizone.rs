@@ -45,6 +45,9 @@ async fn traffic_survives_global_partition() -> Result<()> {
     lab.finish()
 }
 
+/// The status with which [`serve_status`] does not respond.
+const HANG: u16 = 0;
+
 /// Answers every request as the instance `flaky`, with the current `status`.
 async fn serve_status(listener: TcpListener, status: Arc<AtomicU16>) -> Result<()> {
     let mut connections = JoinSet::new();
@@ -57,6 +60,9 @@ async fn serve_status(listener: TcpListener, status: Arc<AtomicU16>) -> Result<(
             while let Some(line) = lines.next_line().await? {
                 if line.is_empty() {
                     let status = status.load(Ordering::Relaxed);
+                    if status == HANG {
+                        continue;
+                    }
                     let body = r#"{"instance": "flaky"}"#;
                     let length = body.len();
                     let response =
@@ -69,8 +75,8 @@ async fn serve_status(listener: TcpListener, status: Arc<AtomicU16>) -> Result<(
     }
 }
 
-#[tokio::test]
-async fn instance_that_fails_its_http_probe_leaves_the_ingress() -> Result<()> {
+/// Returns a zone with the client `web`, and one whose service `api` has an instance `flaky` without an application.
+fn with_flaky_instance() -> Topology {
     let inbound = json!({
         "port": port::INBOUND, "serviceAddress": "$LOCAL", "servicePort": port::APP,
         "tags": {"kuma.io/service": "api", "kuma.io/protocol": "http"},
@@ -79,16 +85,19 @@ async fn instance_that_fails_its_http_probe_leaves_the_ingress() -> Result<()> {
     let networking = json!({"address": "$ADDRESS", "inbound": [inbound]});
     let dataplane =
         json!({"type": "Dataplane", "mesh": "default", "name": "flaky", "networking": networking});
-    let topology = Topology::new()
+    Topology::new()
         .globals(1)
         .zone("east", 1)
         .zone("west", 1)
         .ingress("west")
         .workload("east", Workload::new("web").upstream("api"))
         .workload("west", Workload::new("api"))
-        .workload("west", Workload::new("flaky").dataplane(dataplane).without_app());
-    let lab = Lab::loopback(topology).await?;
+        .workload("west", Workload::new("flaky").dataplane(dataplane).without_app())
+}
 
+#[tokio::test]
+async fn instance_that_fails_its_http_probe_leaves_the_ingress() -> Result<()> {
+    let lab = Lab::loopback(with_flaky_instance()).await?;
     let status = Arc::new(AtomicU16::new(200));
     let mut server = JoinSet::new();
     server.spawn(serve_status(lab.local("flaky", port::APP)?.listen()?, status.clone()));
@@ -111,5 +120,40 @@ async fn instance_that_fails_its_http_probe_leaves_the_ingress() -> Result<()> {
     let load = Load::start(&lab, &[("web", "api")])?;
     load.wait_for("web", "flaky", 1).await?;
     load.finish().await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn caller_behind_an_ingress_leaves_an_instance_that_hangs() -> Result<()> {
+    let lab = Lab::loopback(with_flaky_instance()).await?;
+    let status = Arc::new(AtomicU16::new(200));
+    let mut server = JoinSet::new();
+    server.spawn(serve_status(lab.local("flaky", port::APP)?.listen()?, status.clone()));
+
+    // Otherwise the connection through the ingress would be replaced while the probe fails.
+    let default = json!({"http": {"maxConnectionDuration": "1h"}, "idleTimeout": "1h"});
+    let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": default}]});
+    lab.apply(&json!({"type": "MeshTimeout", "name": "long", "spec": spec}).to_string()).await?;
+
+    let api = lab.upstream("web", "api")?;
+    eventually("the caller is connected to flaky", || async {
+        for _ in 0..100 {
+            if api.get("/").await?.instance()? == "flaky" {
+                return Ok(());
+            }
+        }
+        bail!("all calls went to the other instance")
+    })
+    .await?;
+
+    status.store(HANG, Ordering::Relaxed);
+    let admin = lab.envoy_admin("flaky")?;
+    eventually("the proxy knows that its application hangs", || async {
+        let routes = admin.get("/config_dump?resource=dynamic_route_configs").await?.body;
+        ensure!(routes.contains("drainConnectionUponCompletion"), "it is still ready");
+        Ok(())
+    })
+    .await?;
+    assert_eq!(api.get("/").await?.instance()?, "api");
     lab.finish()
 }

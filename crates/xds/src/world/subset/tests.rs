@@ -145,6 +145,22 @@ fn terminating_pods_are_tried_last() {
 }
 
 #[test]
+fn starting_ingress_is_omitted_while_another_of_its_zone_serves() {
+    let starting = zone_ingress("west-2").zone("west").advertised("10.9.0.9", 10_001);
+    let starting = starting.label(labels::STARTING, "true").available("default", API, 1);
+    let starting = starting.resource(Owner::zone("west"), 1);
+
+    for (other, expected) in [
+        (api_ingress("west", 1), "0 west"),
+        (api_ingress("north", 1), "0 north, 1 west?"),
+        (instance(), "0 east, 1 west?"),
+    ] {
+        let state = snapshot([test_mesh(false), starting.clone(), other]);
+        assert_eq!(localities(&World::new("east", Loopback::Denied, &state)), expected);
+    }
+}
+
+#[test]
 fn starting_and_silent_egresses_are_tried_last() {
     struct Case {
         /// The label of each egress, if it has one.

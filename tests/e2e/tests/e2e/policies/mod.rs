@@ -34,6 +34,7 @@ async fn policies_take_effect() -> Result<()> {
     report.failures.extend(streams.and_then(Result::err).map(|e| format!("route change: {e:#}")));
     report.run("scenarios/lagging ingress", scenarios::route_ahead_of_ingress(&mesh)).await;
     report.run("scenarios/large body", scenarios::send_large_bodies(&mesh)).await;
+    report.run("scenarios/limited health checks", scenarios::check_beyond_limit(&mesh)).await;
     report.run("scenarios/hanging collector", scenarios::hang_collector(&mesh)).await;
 
     report.finish()?;

@@ -127,6 +127,43 @@ pub(super) async fn hang_collector(mesh: &Mesh) -> Result<()> {
     remove(lab, &policy).await
 }
 
+/// Health checks pass although they far exceed the rate limit of their service.
+pub(super) async fn check_beyond_limit(mesh: &Mesh) -> Result<()> {
+    const CHECKS: u64 = 5;
+
+    let lab = &mesh.lab;
+    let target = |name: &str| json!({"kind": "MeshService", "name": name});
+    let limit = json!({"local": {"http": {"requestRate": {"num": 1, "interval": "1h"}}}});
+    let mut policies =
+        vec![json!({"type": "MeshRateLimit", "spec": {"rules": [{"default": limit}]}})];
+    let probes =
+        [("admin", "http", json!({"path": "/"})), ("rpc", "grpc", json!({"serviceName": "rpc"}))];
+    for (service, protocol, probe) in &probes {
+        let check = json!({"interval": "1s", "noTrafficInterval": "1s", *protocol: probe});
+        let to = json!([{"targetRef": target(service), "default": check}]);
+        let spec = json!({"targetRef": target("web"), "to": to});
+        policies.push(json!({"type": "MeshHealthCheck", "name": service, "spec": spec}));
+    }
+    lab.apply(&manifests(&policies)).await?;
+
+    let admin = lab.envoy_admin("web")?;
+    let successes = async |service: &str| {
+        let path = format!("/stats?filter=^cluster.{service}.health_check.success$");
+        let body = admin.get(&path).await?.body;
+        anyhow::Ok(body.rsplit(' ').next().unwrap_or_default().trim().parse::<u64>()?)
+    };
+    let checked = probes.iter().map(async |(service, ..)| {
+        let before = successes(service).await?;
+        eventually(&format!("the checks of {service} keep passing"), || async {
+            ensure!(successes(service).await? >= before + CHECKS, "too few have passed");
+            Ok(())
+        })
+        .await
+    });
+    let result = futures::future::try_join_all(checked).await;
+    result.and(remove(lab, &policies).await)
+}
+
 async fn dropped_lines(lab: &Lab) -> Result<f64> {
     let samples = lab.metrics("web").await?.into_iter();
     let dropped =

@@ -5,7 +5,11 @@ use tokio::process::Child;
 
 use super::{assert_refused, dig, instance, resolve};
 
-fn dnsmasq(lab: &Lab, node: &str, flags: impl IntoIterator<Item = String>) -> Result<Child> {
+pub(super) fn dnsmasq(
+    lab: &Lab,
+    node: &str,
+    flags: impl IntoIterator<Item = String>,
+) -> Result<Child> {
     let common = "--keep-in-foreground --no-resolv --no-hosts --conf-file= --pid-file= --user=root \
                   --bind-interfaces";
     Ok(lab.exec(node, "dnsmasq").args(common.split(' ')).args(flags).into_command()?.spawn()?)

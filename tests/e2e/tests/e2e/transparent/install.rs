@@ -3,6 +3,8 @@
 use higuma_e2e::*;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use crate::support::wait_eq;
+
 const INSTALL: &str = "install transparent-proxy --proxy-user 5678";
 
 /// Returns two hosts, on which nothing runs.
@@ -165,4 +167,54 @@ async fn forwarded_port_bypasses_the_proxy_only_if_excluded() -> Result<()> {
     install.ok().await?.assert_stderr("forwards ports");
     published.connect().await?;
     lab.finish()
+}
+
+#[tokio::test]
+async fn forwarded_ports_follow_the_mtls_mode() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("curl"));
+    let topology = Topology::new()
+        .zone("peer", 1)
+        .workload("peer", Workload::new("vm").transparent())
+        .manifests(&[&mesh_with_mode("PERMISSIVE")]);
+    let lab = Lab::namespaces(topology).await?;
+    let peer = lab.address("peer")?;
+    let vm = lab.address("vm")?;
+
+    // The peer also stands for the container.
+    let args = "demo-app --bind [::]:80 --service a --version a --zone a --instance container";
+    let _container = lab.exec("peer", binary()?).args(args.split(' ')).into_command()?.spawn()?;
+    let publish = format!(
+        "echo 1 >/proc/sys/net/ipv4/ip_forward
+         iptables -t nat -A PREROUTING -p tcp -m multiport --dports 8080,9090,9091 -j DNAT --to {peer}:80
+         iptables -t nat -A PREROUTING -p tcp --dport 81 -j REDIRECT --to-ports 8080
+         iptables -t nat -A POSTROUTING -o eth0 -j MASQUERADE
+         iptables -A FORWARD -p tcp -m conntrack --ctorigdstport 9091 -j REJECT --reject-with tcp-reset"
+    );
+    lab.exec("vm", "sh").args(["-ec", &publish]).ok().await?;
+
+    // Who responds on the inbound's port, on two published ports, and on one that leads to the inbound.
+    let responders = async || {
+        let mut names = Vec::new();
+        for port in [8080, 9090, 9091, 81] {
+            let call = curl(&lab, "peer", &format!("{vm}:{port}")).args(["--connect-timeout", "2"]);
+            let body = serde_json::from_str::<Value>(&call.run().await?.stdout).unwrap_or_default();
+            names.push(body["instance"].as_str().unwrap_or("none").to_owned());
+        }
+        anyhow::Ok(names.join(" "))
+    };
+    wait_eq("the responders", "vm container none vm".to_owned(), responders).await?;
+
+    let strict_inbound = json!({"type": "MeshTLS", "name": "a", "spec": {"rules": [{"default": {"mode": "Strict"}}]}});
+    lab.apply(&strict_inbound.to_string()).await?;
+    wait_eq("the responders", "none container none none".to_owned(), responders).await?;
+
+    lab.apply(&mesh_with_mode("STRICT")).await?;
+    assert_eq!(responders().await?, "none none none none");
+    lab.finish()
+}
+
+fn mesh_with_mode(mode: &str) -> String {
+    let backend = json!({"name": "ca", "type": "builtin", "mode": mode});
+    let mtls = json!({"enabledBackend": "ca", "backends": [backend]});
+    json!({"type": "Mesh", "name": "default", "mtls": mtls}).to_string()
 }

@@ -5,7 +5,8 @@ use std::net::Ipv4Addr;
 use higuma_e2e::*;
 use tokio::sync::Mutex;
 
-use super::{assert_refused, instance};
+use super::dns::dnsmasq;
+use super::{assert_refused, instance, resolve};
 use crate::support::wait_eq;
 
 #[tokio::test]
@@ -43,6 +44,58 @@ async fn only_declared_destinations_leave_the_mesh() -> Result<()> {
         assert_refused(&lab, "web", &format!("http://{host}:{port}")).await?;
     }
     lab.cli("get meshexternalservice shop -o yaml").ok().await?.assert_stdout("ip: \"242.");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn other_ports_of_an_external_service_follow_the_passthrough_settings() -> Result<()> {
+    require!(Namespaces, Binary("curl"), Binary("dig"), Binary("dnsmasq"));
+    let reachable = json!({"reachableServices": ["allowed"]});
+    let topology = Topology::new()
+        .zone("east", 1)
+        .workload("east", Workload::new("web").transparent_with(reachable));
+    let lab = Lab::temporary(topology, Namespaces::new()?).await?;
+    let host = lab.address("remote-east")?;
+    lab.set_resolv_conf("web", &format!("nameserver {host}\n"))?;
+    let records = ["--local=/test/".to_owned(), format!("--address=/example.test/{host}")];
+    let _resolver = dnsmasq(&lab, "remote-east", records)?;
+    lab.up().await?;
+
+    let mut servers = Vec::new();
+    for port in 7001..=7003 {
+        let args = format!(
+            "demo-app --bind {host}:{port} --service a --version a --zone a --instance {port}"
+        );
+        let server = lab.exec("remote-east", binary()?).args(args.split(' '));
+        servers.push(server.into_command()?.spawn()?);
+        instance(&lab, "web", &format!("a.example.test:{port}")).await?;
+    }
+
+    for (service, name) in [("allowed", "a.example.test"), ("denied", "b.example.test")] {
+        let networking = json!({"address": format!("{name}:7001")});
+        let tags = json!({"kuma.io/service": service});
+        let external = json!({"type": "ExternalService", "name": service, "networking": networking, "tags": tags});
+        lab.apply(&external.to_string()).await?;
+        wait_eq("whether the name has a VIP", true, async || {
+            Ok(resolve(&lab, "web", name).await? != host)
+        })
+        .await?;
+        assert_eq!(instance(&lab, "web", &format!("{name}:7002")).await?, "7002");
+    }
+    assert_refused(&lab, "web", "b.example.test:7001").await?;
+
+    for pattern in ["a.example.test", "*.example.test"] {
+        let matches =
+            json!([{"type": "Domain", "value": pattern, "port": 7002, "protocol": "http"}]);
+        let spec = json!({"default": {"appendMatch": matches}});
+        lab.apply(&json!({"type": "MeshPassthrough", "name": "a", "spec": spec}).to_string())
+            .await?;
+
+        assert_eq!(instance(&lab, "web", "a.example.test:7001").await?, "7001");
+        assert_eq!(instance(&lab, "web", "a.example.test:7002").await?, "7002");
+        assert_eq!(instance(&lab, "web", "a.example.test.:7002").await?, "7002");
+        assert_refused(&lab, "web", "a.example.test:7003").await?;
+    }
     lab.finish()
 }
 

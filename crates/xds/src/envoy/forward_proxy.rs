@@ -1,0 +1,70 @@
+//! Forwarding of a connection to its original port at a host name, with Envoy's [dynamic forward proxy].
+//!
+//! [dynamic forward proxy]: https://www.envoyproxy.io/docs/envoy/latest/configuration/listeners/network_filters/sni_dynamic_forward_proxy_filter
+
+use envoy_types::pb::envoy::config::cluster::v3::cluster::{
+    ClusterDiscoveryType, CustomClusterType, DnsLookupFamily,
+};
+use envoy_types::pb::envoy::config::listener::v3::Filter;
+use envoy_types::pb::envoy::extensions::clusters::dynamic_forward_proxy::v3::ClusterConfig;
+use envoy_types::pb::envoy::extensions::clusters::dynamic_forward_proxy::v3::cluster_config::ClusterImplementationSpecifier;
+use envoy_types::pb::envoy::extensions::common::dynamic_forward_proxy::v3::DnsCacheConfig;
+use envoy_types::pb::envoy::extensions::filters::common::set_filter_state::v3::FilterStateValue;
+use envoy_types::pb::envoy::extensions::filters::common::set_filter_state::v3::filter_state_value::{
+    Key, Value,
+};
+use envoy_types::pb::envoy::extensions::filters::network::set_filter_state::v3::Config;
+use envoy_types::pb::envoy::extensions::filters::network::sni_dynamic_forward_proxy::v3::FilterConfig;
+use envoy_types::pb::envoy::extensions::filters::network::sni_dynamic_forward_proxy::v3::filter_config::PortSpecifier;
+
+use super::filter;
+use super::message::{pack, seconds, text_format};
+
+/// Envoy requires a default, which the original port always overrides.
+const DEFAULT_PORT: u32 = 443;
+/// How long a failed lookup is remembered. The default is a minute.
+const RETRY_SECS: i64 = 5;
+
+/// The cluster and the filters share a cache only if they configure it alike.
+fn dns_cache() -> DnsCacheConfig {
+    DnsCacheConfig {
+        name: "passthrough".to_owned(),
+        dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
+        dns_refresh_rate: seconds(RETRY_SECS),
+        ..Default::default()
+    }
+}
+
+pub(super) fn cluster_type() -> ClusterDiscoveryType {
+    let cache = ClusterImplementationSpecifier::DnsCacheConfig(dns_cache());
+    let config =
+        ClusterConfig { cluster_implementation_specifier: Some(cache), ..Default::default() };
+    ClusterDiscoveryType::ClusterType(CustomClusterType {
+        name: "envoy.clusters.dynamic_forward_proxy".to_owned(),
+        typed_config: Some(pack(config)),
+    })
+}
+
+/// Returns the filters that precede the TCP proxy, and resolve `host` for it.
+pub(super) fn filters(host: &str) -> [Filter; 2] {
+    let state = |key: &str, format: &str| FilterStateValue {
+        key: Some(Key::ObjectKey(key.to_owned())),
+        value: Some(Value::FormatString(text_format(format.to_owned()))),
+        ..Default::default()
+    };
+    let on_new_connection = vec![
+        state("envoy.upstream.dynamic_host", host),
+        state("envoy.upstream.dynamic_port", "%DOWNSTREAM_LOCAL_PORT%"),
+    ];
+    let destination = Config { on_new_connection, ..Default::default() };
+
+    let lookup = FilterConfig {
+        dns_cache_config: Some(dns_cache()),
+        port_specifier: Some(PortSpecifier::PortValue(DEFAULT_PORT)),
+        ..Default::default()
+    };
+    [
+        filter::inline("envoy.filters.network.set_filter_state", pack(destination)),
+        filter::inline("envoy.filters.network.sni_dynamic_forward_proxy", pack(lookup)),
+    ]
+}
