@@ -26,7 +26,7 @@ use crate::access_log::AccessLogs;
 use crate::bootstrap::{Progress, Request};
 use crate::envoy::{Binary, STOP_TIMEOUT, StartOptions};
 use crate::ports::{Ports, ReservedPort, listeners};
-use crate::redirect::Stage;
+use crate::redirect::{Inbounds, Stage};
 use crate::settings::Settings;
 use crate::upstream_limit::ProcessLimits;
 use crate::{
@@ -347,6 +347,7 @@ impl Proxy {
         let rejections =
             overload::report(envoy.admin().clone(), self.metrics.rejected_connections.clone());
         let replicas = replicas::discover(&self.settings.control_plane, &self.document);
+        let announcements = self.agent.inbounds.as_ref().map(Inbounds::keep_announced);
         let limiter = self
             .agent
             .upstreams
@@ -363,6 +364,7 @@ impl Proxy {
             never = rejections => match never {},
             never = replicas => match never {},
             Some(never) = &mut limiter => match never {},
+            Some(never) = OptionFuture::from(announcements) => match never {},
             never = self.monitor_redirection(), if self.sidecar.dns_port.is_some() => {
                 match never {}
             }
@@ -413,7 +415,7 @@ impl Proxy {
         let mut on_standby = self.on_standby.subscribe();
         // Cannot fail, because the proxy owns the sender.
         drop(on_standby.wait_for(|on_standby| !on_standby).await);
-        redirect::monitor(&self.readiness, self.agent.inbounds.as_ref()).await
+        redirect::monitor(&self.readiness).await
     }
 
     /// Mirrors Envoy's readiness in `/ready`.

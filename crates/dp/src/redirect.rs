@@ -155,11 +155,15 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
                 server.ip()
             ));
         }
+        if !args.no_dns && args.exclude_outbound_networks.iter().any(|it| it.contains(&server.ip()))
+        {
+            notes.push(format!(
+                "warning: --exclude-outbound-networks includes the resolver {}, which knows no mesh names",
+                server.ip()
+            ));
+        }
     }
-    let mut full_script = format!("{script}{}", rules.firewall_script());
-    if !args.standby {
-        full_script += &rules.tracking_script();
-    }
+    let full_script = format!("{script}{}", rules.firewall_script());
     if args.dry_run {
         return Ok(Outcome { output: full_script.trim_end().to_owned(), notes });
     }
@@ -172,6 +176,14 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
              firewall's input rules apply to them instead of its forward rules, such as DOCKER-USER. \
              Strict mTLS closes the others, unless --exclude-inbound-ports lists them. With restricted \
              passthrough, list the containers' networks in --exclude-outbound-networks"
+                .to_owned(),
+        );
+    }
+    if rules.redirects_inbound && host::skips_tracking()? {
+        notes.push(
+            "warning: this host has notrack rules, which will no longer apply to the inbounds' ports. \
+             The firewall must accept their connections as new and established, not only as untracked \
+             or through a SYN proxy"
                 .to_owned(),
         );
     }
@@ -194,6 +206,10 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         result => result.map(|()| true).context("failed to add the route for VIPs; is `lo` up?")?,
     };
     let mut result = host::nft(&["-f", "-"], &full_script);
+    // The chains of another version may have other hooks.
+    if result.is_err() {
+        result = host::nft(&["-f", "-"], &format!("{}{full_script}", rules::DELETE));
+    }
     // Some kernels do not let rules rewrite packets, for example in a user namespace.
     if result.is_err() {
         result = host::nft(&["-f", "-"], &script);
@@ -350,18 +366,12 @@ pub(crate) async fn wait_until_active(readiness: &watch::Sender<Readiness>) {
     readiness.send_modify(|readiness| readiness.done(COMPONENT));
 }
 
-/// Reports in the log and in `readiness` whenever the rules are missing, and announces `inbounds` to new ones.
-pub(crate) async fn monitor(
-    readiness: &watch::Sender<Readiness>,
-    inbounds: Option<&Inbounds>,
-) -> Infallible {
+/// Reports in the log and in `readiness` whenever the rules are missing.
+pub(crate) async fn monitor(readiness: &watch::Sender<Readiness>) -> Infallible {
     let mut was_missing = false;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let result = check_exempt(ACTIVE_PROBE_PORT).await;
-        if let Some(inbounds) = inbounds.filter(|_| result.is_ok()) {
-            inbounds.announce();
-        }
         match (&result, std::mem::replace(&mut was_missing, result.is_err())) {
             (Err(error), false) => {
                 tracing::error!("traffic bypasses mTLS and permissions: {error}");

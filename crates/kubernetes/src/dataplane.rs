@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 
 use higuma_api::rejection::POD_IS_GONE;
 use higuma_model::spec::{
-    Dataplane, Inbound, PROTOCOL_TAG, SERVICE_TAG, Tags, TransparentProxying,
-    VERIFIED_ACCOUNT_LABEL,
+    Dataplane, Inbound, InboundState, PROTOCOL_TAG, SERVICE_PORT_TAG, SERVICE_TAG, Tags,
+    TransparentProxying, VERIFIED_ACCOUNT_LABEL,
 };
 use higuma_model::{
     Document, Key, Kind, Labels, Metric, QuotaScope, Resource, Snapshot, labels, quota_remedy,
@@ -72,9 +72,19 @@ pub struct PodProxy {
     pub document: Document,
     /// The settings that were ignored, and why.
     pub problems: Vec<String>,
-    /// Whether the pod is leaving a Service and stored as ready, but its replacement is not. If so, the
-    /// resource must be derived again when the store changes.
-    pub awaits_replacement: bool,
+    /// Whether the pod keeps an inbound ready until its replacement is published, or a new one unpublished until its
+    /// proxy listens. If so, the resource must be derived again when the store changes, or the proxy acknowledges it.
+    pub is_waiting: bool,
+}
+
+/// How far the last change of a pod's proxy has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    /// The proxy has yet to acknowledge its stored Dataplane.
+    Stored,
+    Acknowledged,
+    /// The change has taken too long, so the pod [waits](PodProxy::is_waiting) no longer.
+    Overdue,
 }
 
 /// The reason a pod has no proxy.
@@ -149,8 +159,7 @@ impl PodIdentity {
 
 impl Cluster {
     /// Returns the resource for the proxy `key`, which the pod [may run](PodIdentity::may_run).
-    /// While the pod's cluster cannot be watched, that is the stored one. With `may_wait`, a pod stays
-    /// ready while it [awaits its replacement](PodProxy::awaits_replacement).
+    /// While the pod's cluster cannot be watched, that is the stored one.
     ///
     /// # Errors
     /// Fails if the pod is unknown, is not in the proxy's mesh, or lacks an address.
@@ -159,7 +168,7 @@ impl Cluster {
         identity: &PodIdentity,
         key: &Key,
         snapshot: &Snapshot,
-        may_wait: bool,
+        progress: Progress,
     ) -> Result<PodProxy, PodError> {
         let stored = snapshot.get(key).map(AsRef::as_ref).filter(|it| identity.owns(it));
         if self.uid().is_none_or(|uid| **uid != *identity.cluster) {
@@ -203,9 +212,9 @@ impl Cluster {
             identity,
             pod,
             stored,
-            may_wait,
+            progress,
             problems: Vec::new(),
-            awaits_replacement: false,
+            is_waiting: false,
         };
         let mut networking = match key.kind() {
             Kind::Dataplane => builder.sidecar(),
@@ -220,8 +229,8 @@ impl Cluster {
             labels: builder.labels(),
             spec: [("networking".to_owned(), networking)].into_iter().collect(),
         };
-        let Builder { problems, awaits_replacement, .. } = builder;
-        Ok(PodProxy { document, problems, awaits_replacement })
+        let Builder { problems, is_waiting, .. } = builder;
+        Ok(PodProxy { document, problems, is_waiting })
     }
 
     /// Returns whether a service tag is derived from a namespace, or allowed to it.
@@ -325,7 +334,7 @@ fn stored_proxy(stored: &Resource) -> Option<PodProxy> {
     let mut document = Document::parse(render(stored)).ok()?;
     document.labels.remove(labels::SILENT);
     document.spec.remove("availableServices");
-    Some(PodProxy { document, problems: Vec::new(), awaits_replacement: false })
+    Some(PodProxy { document, problems: Vec::new(), is_waiting: false })
 }
 
 struct Builder<'a> {
@@ -334,9 +343,9 @@ struct Builder<'a> {
     identity: &'a PodIdentity,
     pod: &'a Pod,
     stored: Option<&'a Resource>,
-    may_wait: bool,
+    progress: Progress,
     problems: Vec<String>,
-    awaits_replacement: bool,
+    is_waiting: bool,
 }
 
 /// A port of a Service that leads to the pod.
@@ -344,7 +353,26 @@ struct Exposed {
     port: u16,
     protocol: &'static str,
     tags: Tags,
-    is_ready: bool,
+    state: PortState,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum PortState {
+    Ready,
+    NotReady,
+    /// The proxy listens, but the Service does not lead here yet, or no longer does.
+    Ignored,
+}
+
+impl PortState {
+    fn from_readiness(is_ready: bool) -> Self {
+        if is_ready { Self::Ready } else { Self::NotReady }
+    }
+}
+
+/// Returns whether the inbounds with these tags belong to the same port of the same Service.
+fn have_same_service_port(first: &Tags, second: &Tags) -> bool {
+    [SERVICE_NAME_TAG, SERVICE_PORT_TAG].iter().all(|tag| first.get(*tag) == second.get(*tag))
 }
 
 impl Builder<'_> {
@@ -394,8 +422,12 @@ impl Builder<'_> {
             networking["gateway"] = json!({"tags": tags});
         } else {
             let tags = self.tags(&own_service);
-            let unused =
-                Exposed { port: Inbound::UNUSED_PORT, protocol: "tcp", tags, is_ready: false };
+            let unused = Exposed {
+                port: Inbound::UNUSED_PORT,
+                protocol: "tcp",
+                tags,
+                state: PortState::NotReady,
+            };
             exposed.extend(exposed.is_empty().then_some(unused));
             networking["inbound"] = exposed.iter().map(|own| self.inbound(own, &exposed)).collect();
         }
@@ -415,8 +447,11 @@ impl Builder<'_> {
         if let Some(name) = name.filter(|name| self.named_port(name) == Some(own.port)) {
             inbound["name"] = name.as_str().into();
         }
-        if !own.is_ready {
+        if own.state != PortState::Ready {
             inbound["health"] = json!({"ready": false});
+        }
+        if own.state == PortState::Ignored {
+            inbound["state"] = json!(InboundState::Ignored);
         }
         inbound
     }
@@ -431,10 +466,11 @@ impl Builder<'_> {
     }
 
     fn exposed_ports(&mut self) -> Vec<Exposed> {
-        let Self { cluster, snapshot, identity, pod, may_wait, .. } = *self;
+        let Self { cluster, snapshot, identity, pod, progress, .. } = *self;
         let namespace = &*identity.namespace;
         let excluded = pod.excluded_ports();
         let published = self.stored.map(published_services).unwrap_or_default();
+        let stored = self.stored_inbounds();
 
         let mut exposed = Vec::new();
         for (name, service) in cluster.services.find(namespace, String::new()) {
@@ -449,8 +485,8 @@ impl Builder<'_> {
                 && pod.is_ready
                 && published.contains(&**name)
                 && awaits_replacement(cluster, snapshot, namespace, pod.mesh(), name, service);
-            self.awaits_replacement |= awaits;
-            let is_retained = awaits && may_wait;
+            self.is_waiting |= awaits;
+            let is_retained = awaits && progress != Progress::Overdue;
             if has_selector && !is_selected && !is_retained {
                 continue;
             }
@@ -484,11 +520,26 @@ impl Builder<'_> {
                 self.problems.extend(problem);
                 let mut tags = self.tags(&tag);
                 tags.insert(SERVICE_NAME_TAG.to_owned(), name.to_string());
-                tags.insert("k8s.kuma.io/service-port".to_owned(), of.port.to_string());
+                tags.insert(SERVICE_PORT_TAG.to_owned(), of.port.to_string());
                 if service.addresses.is_empty() && pod.labels.contains_key(POD_NAME_LABEL) {
                     tags.insert("kuma.io/instance".to_owned(), identity.name.clone());
                 }
-                exposed.push(Exposed { port, protocol: of.protocol, tags, is_ready });
+
+                // Without this tag, a pod that has left by its own labels keeps no former port after the wait.
+                let is_unchanged = |inbound: &Inbound| {
+                    have_same_service_port(&inbound.tags, &tags) && self.has_pod_labels(inbound)
+                };
+                if has_selector && !is_selected && !stored.iter().any(is_unchanged) {
+                    tags.remove(SERVICE_PORT_TAG);
+                }
+
+                let state = PortState::from_readiness(is_ready);
+                let mut own = Exposed { port, protocol: of.protocol, tags, state };
+                if !is_retained && self.awaits_listener(&own, &stored) {
+                    own.state = PortState::Ignored;
+                    self.is_waiting = true;
+                }
+                exposed.push(own);
             }
         }
         if let Some(name) = cluster.services.first_omitted(namespace) {
@@ -506,17 +557,82 @@ impl Builder<'_> {
                 .push(format!("only {max} Service ports are served, those before {service}"));
             exposed.truncate(max);
         }
+
+        let former = stored.iter().filter_map(|inbound| self.former_port(inbound, &exposed));
+        let former = Vec::from_iter(former.take(Inbound::MAX_PER_PROXY - exposed.len()));
+        exposed.extend(former);
         exposed
+    }
+
+    fn stored_inbounds(&self) -> Vec<Inbound> {
+        let dataplane = self.stored.and_then(|stored| stored.decode::<Dataplane>().ok());
+        dataplane.map(|dataplane| dataplane.networking.inbound).unwrap_or_default()
+    }
+
+    /// Returns whether a stored inbound has the pod's current labels.
+    fn has_pod_labels(&self, inbound: &Inbound) -> bool {
+        let is_label = |(key, _): &(&String, &String)| !is_reserved(key);
+        let current = self.pod.tags(&self.identity.namespace);
+        inbound.tags.iter().filter(is_label).eq(current.iter().filter(is_label))
+    }
+
+    /// Returns whether a port is new to a running proxy, which needs its listener and its certificate before any caller.
+    fn awaits_listener(&self, own: &Exposed, stored: &[Inbound]) -> bool {
+        let is_running = !stored.is_empty() && !self.stored.is_some_and(Resource::is_starting);
+        if own.state != PortState::Ready || !is_running || self.progress == Progress::Overdue {
+            return false;
+        }
+
+        let is_own = |inbound: &&Inbound| {
+            inbound.port == own.port && have_same_service_port(&inbound.tags, &own.tags)
+        };
+        match stored.iter().find(is_own) {
+            Some(inbound) => inbound.is_unused() && self.progress == Progress::Stored,
+            None => true,
+        }
+    }
+
+    /// Keeps a stored inbound after its Service has selected other pods or another port, because removing it would
+    /// close its connections. A pod whose own labels have changed loses it, and with it the Service's identity.
+    fn former_port(&self, inbound: &Inbound, exposed: &[Exposed]) -> Option<Exposed> {
+        let namespace = &*self.identity.namespace;
+        let name = inbound.tags.get(SERVICE_NAME_TAG)?;
+        let service = self.cluster.services.get(namespace, name)?;
+        let number = inbound.tags.get(SERVICE_PORT_TAG)?.parse().ok()?;
+        let of = service.ports.iter().find(|of| of.port == number)?;
+        let (tag, _) = self.cluster.service_tag((namespace, name), service, number);
+        if tag != inbound.service() || !self.has_pod_labels(inbound) {
+            return None;
+        }
+
+        // It would share the listener of the port, and could change its protocol.
+        if exposed.iter().any(|it| it.port == inbound.port && it.protocol != of.protocol) {
+            return None;
+        }
+
+        let mut state = PortState::Ignored;
+        let current = exposed.iter().find(|it| have_same_service_port(&it.tags, &inbound.tags));
+        if let Some(current) = current {
+            if current.port == inbound.port {
+                return None;
+            }
+            if current.state == PortState::Ignored && inbound.is_ready() {
+                state = PortState::Ready;
+            }
+        }
+
+        Some(Exposed {
+            port: inbound.port,
+            protocol: of.protocol,
+            tags: inbound.tags.clone(),
+            state,
+        })
     }
 
     /// Returns the stored inbounds whose Services the zone has no room for.
     fn ports_of_omitted_services(&self) -> Vec<Exposed> {
-        let Some(Ok(stored)) = self.stored.map(Resource::decode::<Dataplane>) else {
-            return Vec::new();
-        };
-
         let mut exposed = Vec::new();
-        for inbound in stored.networking.inbound {
+        for inbound in self.stored_inbounds() {
             let Some(name) = inbound.tags.get(SERVICE_NAME_TAG) else { continue };
             let namespace = &self.identity.namespace;
             if !self.cluster.services.is_omitted(namespace, name)
@@ -531,8 +647,12 @@ impl Builder<'_> {
                 tags.insert(key.clone(), value.clone());
             }
             let protocol = tags.get(PROTOCOL_TAG).and_then(|name| protocol(name)).unwrap_or("tcp");
-            let is_ready = self.pod.is_ready && !self.pod.is_terminating;
-            exposed.push(Exposed { port: inbound.port, protocol, tags, is_ready });
+            let state = if inbound.is_unused() {
+                PortState::Ignored
+            } else {
+                PortState::from_readiness(self.pod.is_ready && !self.pod.is_terminating)
+            };
+            exposed.push(Exposed { port: inbound.port, protocol, tags, state });
         }
         exposed
     }

@@ -19,9 +19,6 @@ use crate::objects::{DISABLE_MTLS, Manifest, ObjectKey, Service};
 use crate::placement::Placement;
 use crate::unmeshed::{DerivedService, NamespaceView};
 
-/// The value of [`labels::MANAGED_BY`] on the MeshService of a Service, as in Kuma.
-const SERVICE_CONTROLLER: &str = "k8s-controller";
-
 /// The namespace of a cluster-scoped object.
 const CLUSTER_SCOPE: &str = "";
 
@@ -174,7 +171,7 @@ impl Desired {
                 (labels::SOURCE_NAMESPACE, namespace),
                 (labels::DISPLAY_NAME, name),
                 (SERVICE_NAME_TAG, name),
-                (labels::MANAGED_BY, SERVICE_CONTROLLER),
+                (labels::MANAGED_BY, labels::SERVICE_CONTROLLER),
                 // Selects the default host name. Kuma sets it to true on one MeshService per pod.
                 ("k8s.kuma.io/is-headless-service", "false"),
             ];
@@ -222,7 +219,7 @@ impl Desired {
                     && resource
                         .labels
                         .get(labels::MANAGED_BY)
-                        .is_some_and(|by| by == SERVICE_CONTROLLER);
+                        .is_some_and(|by| by == labels::SERVICE_CONTROLLER);
             let listed = match is_generated {
                 true => self.cluster.uid(),
                 false => self.cluster.manifests.get(&key.kind()).and_then(|it| it.cluster.as_ref()),

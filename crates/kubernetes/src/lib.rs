@@ -38,7 +38,7 @@ pub use chart::{ChartError, render};
 pub use cluster::{Cluster, RejectedObject};
 pub use container_patch::check_container_patch;
 pub use crd::crds;
-pub use dataplane::{POD_UID_LABEL, PodError, PodProxy};
+pub use dataplane::{POD_UID_LABEL, PodError, PodProxy, Progress};
 pub use import::{Applied, Importer, Target, WriteError};
 pub use placement::{KubernetesFlags, NamespaceFlags, Placement};
 pub use token::PodIdentity;

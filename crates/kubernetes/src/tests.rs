@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Entry, Table};
 use crate::objects::Retained;
-use crate::{Cluster, PodIdentity};
+use crate::{Cluster, PodIdentity, Progress};
 
 const UID: &str = "cluster-1";
 
@@ -77,7 +77,8 @@ fn key() -> Key {
 
 /// Returns the `networking` of the pod's Dataplane.
 fn networking(cluster: &Cluster) -> Value {
-    let mut proxy = cluster.proxy(&identity(), &key(), &snapshot([]), true).unwrap();
+    let mut proxy =
+        cluster.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged).unwrap();
     higuma_model::check(&proxy.document, true).unwrap();
     proxy.document.spec["networking"].take()
 }

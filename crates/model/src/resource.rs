@@ -254,6 +254,8 @@ pub mod labels {
     /// Set on the Dataplane of a pod that is terminating, whose inbounds are not ready. The value is [`SERVING`] while
     /// it passes its readiness probe: as in Kubernetes, its zone then calls it if a service has no other endpoint.
     pub const TERMINATING: &str = "higuma.io/terminating";
+    /// The value of [`MANAGED_BY`] on the MeshService of a Kubernetes Service, as in Kuma.
+    pub const SERVICE_CONTROLLER: &str = "k8s-controller";
     /// A value of [`TERMINATING`].
     pub const SERVING: &str = "serving";
     /// Set to `true` by a user, so that a write replaces a resource that has another source.

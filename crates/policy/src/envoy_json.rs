@@ -172,7 +172,7 @@ mod tests {
             api.filter(|path| path.extension().is_some_and(|it| it == "proto")).collect();
         api.extend(files(&local));
         // Unlike protoc, protox resolves relative names against every package that it has seen. So a file
-        // may need a new compiler, and this one always fails. A TypedStruct works for it.
+        // may need a new compiler, and this one always fails. A local file replaces it.
         api.retain(|path| !path.ends_with("clusters/dynamic_forward_proxy/v3/cluster.proto"));
         let new = || protox::Compiler::new(&includes).unwrap();
         let (mut compiler, mut files) = (new(), std::collections::BTreeMap::new());

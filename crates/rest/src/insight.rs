@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use higuma_api::insight::{Graph, MeshInsight, Node, ProxyCounts, ServiceInsight, Total};
 use higuma_api::query::{Query, QueryError, ZoneTraffic};
-use higuma_model::spec::{DataplaneInsight, Inbound, PROTOCOL_TAG, SERVICE_TAG, ZoneIngress};
+use higuma_model::spec::{DataplaneInsight, PROTOCOL_TAG, SERVICE_TAG, ZoneIngress};
 use higuma_model::{Key, Kind, Resource, Snapshot, rfc3339};
 use http::StatusCode;
 use serde_json::Value;
@@ -68,8 +68,7 @@ impl Census {
                 && !proxy.is_silent()
                 && !proxy.is_starting();
             let health = |service: Option<&str>| {
-                let inbounds =
-                    networking.inbound.iter().filter(|it| it.port != Inbound::UNUSED_PORT);
+                let inbounds = networking.inbound.iter().filter(|it| !it.is_unused());
                 let inbounds = inbounds
                     .filter(|it| service.is_none() || it.tags.service.as_deref() == service);
                 (inbounds.clone().filter(|it| it.is_ready()).count(), inbounds.count())

@@ -141,12 +141,12 @@ fn with_app_health(mut state: State, proxy: &Resource) -> State {
         Ok(dataplane) if state.online => dataplane.networking.inbound,
         _ => return state,
     };
-    let used = inbounds.iter().filter(|inbound| inbound.port != Inbound::UNUSED_PORT);
-    let not_ready = used.filter(|inbound| !inbound.is_ready() || proxy.is_starting());
+    let used = inbounds.iter().filter(|inbound| !inbound.is_unused());
+    let not_ready = used.clone().filter(|inbound| !inbound.is_ready() || proxy.is_starting());
     let label = |inbound: &Inbound| format!("{} ({})", inbound.port, inbound.service());
     let label: Vec<String> = not_ready.map(label).collect();
     if !label.is_empty() {
-        let all = label.len() == inbounds.len();
+        let all = label.len() == used.count();
         state.not_ready = Some(if all { NotReady::All } else { NotReady::Some });
         let suffix = state.reason.map(|reason| format!("; {reason}")).unwrap_or_default();
         state.reason = Some(format!("not ready: inbound {}{suffix}", label.join(", ")));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use higuma_kubernetes::{Cluster, Importer, POD_UID_LABEL, PodError, Target, Watcher};
+use higuma_kubernetes::{Cluster, Importer, POD_UID_LABEL, PodError, Progress, Target, Watcher};
 use higuma_model::spec::DataplaneInsight;
 use higuma_model::{Key, Kind, QuotaExceeded, Rejection, Resource, Snapshot, quota_remedy};
 use higuma_rest::{Api, stateful_set};
@@ -32,9 +32,9 @@ use crate::zone::Zone;
 
 /// Interval between searches for the proxies of deleted pods.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
-/// The longest time that a terminating pod stays ready for lack of a replacement. Shorter than the
-/// time for which `POST /drained` waits.
-const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(4);
+/// The longest time that a pod stays ready for lack of a replacement, or unpublished for lack of a listener. Shorter
+/// than the time for which `POST /drained` waits.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Interval between attempts to admit the changes of pods that were rejected, or whose namespace is full.
 const ADMISSION_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between checks of whether changed pods are stored and acknowledged. Each acknowledgment is too often.
@@ -93,7 +93,7 @@ async fn started(zone: &Zone) -> &Watcher {
 
 /// Fails if the caller is a pod that no longer defines a proxy, and so has no identity to renew.
 pub(super) fn check_current(zone: &Zone, caller: &Principal) -> Result<(), Status> {
-    match VerifiedProxy::for_pod(zone, caller, true) {
+    match VerifiedProxy::for_pod(zone, caller, Progress::Stored) {
         Some(Err(VerifyError::Pod(error @ PodError::Unknown(_)))) => {
             Err(Status::unauthenticated(error.to_string()))
         }
@@ -116,8 +116,7 @@ async fn follow_pods(
     let mut previous_cluster = Cluster::default();
     let mut previous_table = ProxyTable::default();
     let mut previous_time = Instant::now();
-    // The terminating pods whose readiness depends on the store, and when each stops waiting.
-    let mut waiting = BTreeMap::<Key, Instant>::new();
+    let mut waiting = BTreeMap::<Key, Wait>::new();
     let mut not_admitted = BTreeSet::new();
     let mut queue = NamespaceQueue::default();
     let mut next_retry = Instant::now();
@@ -139,8 +138,14 @@ async fn follow_pods(
         // A new stream may have been verified against an earlier state.
         keys.extend(table.changed_since(&previous_table));
         let has_new_snapshot = snapshots.borrow_and_update().has_changed();
-        for (key, deadline) in &waiting {
-            if has_new_snapshot || (previous_time..=now).contains(deadline) {
+        for (key, wait) in &waiting {
+            let has_acknowledged = now >= next_poll
+                && wait.progress == Progress::Stored
+                && progress_of(zone, key) == Progress::Acknowledged;
+            if has_new_snapshot
+                || has_acknowledged
+                || (previous_time..=now).contains(&wait.deadline)
+            {
                 keys.insert(key.clone());
             }
         }
@@ -161,11 +166,14 @@ async fn follow_pods(
 
         run_blocking(|| {
             for key in queue.next_round() {
-                let deadline = waiting.remove(&key).unwrap_or(now + REPLACEMENT_TIMEOUT);
+                let deadline =
+                    waiting.remove(&key).map_or(now + WAIT_TIMEOUT, |wait| wait.deadline);
+                let progress =
+                    if now < deadline { progress_of(zone, &key) } else { Progress::Overdue };
                 let snapshot = zone.store.snapshot();
                 let state = table
                     .get(&key)
-                    .map_or(PodState::Settled, |proxy| refresh(zone, proxy, now < deadline));
+                    .map_or(PodState::Settled, |proxy| refresh(zone, proxy, progress));
 
                 let refreshed = tables.borrow().get(&key).cloned();
                 let comparison = refreshed.map_or(Comparison::Absent, |proxy| {
@@ -173,8 +181,8 @@ async fn follow_pods(
                 });
                 changes.record(&key, comparison);
 
-                if state == PodState::AwaitsReplacement {
-                    waiting.insert(key, deadline);
+                if state == PodState::Waiting {
+                    waiting.insert(key, Wait { deadline, progress });
                 } else if state == PodState::NotAdmitted
                     || matches!(comparison, Comparison::Differs { .. })
                 {
@@ -187,18 +195,35 @@ async fn follow_pods(
         previous_table = table;
         previous_time = now;
 
-        let next = waiting.values().copied().filter(|deadline| now < *deadline).min();
+        let deadlines = waiting.values().map(|wait| wait.deadline);
+        let next = deadlines.filter(|deadline| now < *deadline).min();
         // Neither sender is dropped before the zone.
         tokio::select! {
             _ = clusters.changed() => {}
             _ = tables.changed() => {}
             Ok(()) = ceilings.changed() => {}
-            () = sleep_until(next_poll), if !changes.is_empty() => {}
+            () = sleep_until(next_poll), if !changes.is_empty() || next.is_some() => {}
             Ok(()) = snapshots.changed(), if !waiting.is_empty() => snapshots.mark_changed(),
             () = tokio::task::yield_now(), if !queue.is_empty() => {}
             () = sleep_until(next.unwrap_or(now)), if next.is_some() => {}
             () = sleep_until(next_retry), if !not_admitted.is_empty() => {}
         }
+    }
+}
+
+/// A pod that [waits](higuma_kubernetes::PodProxy::is_waiting).
+struct Wait {
+    deadline: Instant,
+    /// With which it was last derived.
+    progress: Progress,
+}
+
+fn progress_of(zone: &Zone, key: &Key) -> Progress {
+    let stored_at = zone.store.snapshot().get(key).map(|stored| stored.modified_at);
+    let acknowledged = zone.acks.proxies().acknowledged(key);
+    match stored_at.zip(acknowledged) {
+        Some((stored_at, applied)) if applied.local >= stored_at => Progress::Acknowledged,
+        _ => Progress::Stored,
     }
 }
 
@@ -245,8 +270,8 @@ impl NamespaceQueue {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PodState {
     Settled,
-    /// It must be derived again when the store changes.
-    AwaitsReplacement,
+    /// It must be derived again when the store changes, or when it acknowledges its Dataplane.
+    Waiting,
     /// It must be derived again periodically.
     NotAdmitted,
 }
@@ -275,9 +300,9 @@ fn compare(
 }
 
 /// Derives the proxy of a pod again.
-fn refresh(zone: &Zone, proxy: &ConnectedProxy, may_wait: bool) -> PodState {
+fn refresh(zone: &Zone, proxy: &ConnectedProxy, progress: Progress) -> PodState {
     let principal = proxy.verified.principal();
-    match VerifiedProxy::for_pod(zone, principal, may_wait).filter(|_| !proxy.is_leaving()) {
+    match VerifiedProxy::for_pod(zone, principal, progress).filter(|_| !proxy.is_leaving()) {
         Some(Ok(verified)) => return replace(zone, proxy, verified),
         Some(Err(VerifyError::Pod(PodError::Unknown(_)))) => remove(zone, proxy),
         Some(Err(VerifyError::Invalid(violations))) => {
@@ -336,8 +361,8 @@ fn replace(zone: &Zone, proxy: &ConnectedProxy, mut verified: Arc<VerifiedProxy>
             needs_plan = verified.uris() != proxy.verified.uris();
         }
     }
-    if verified.awaits_replacement() {
-        state = PodState::AwaitsReplacement;
+    if verified.is_waiting() {
+        state = PodState::Waiting;
     }
 
     needs_plan |= verified.problems() != proxy.verified.problems();

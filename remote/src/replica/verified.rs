@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use higuma_kubernetes::{PodError, PodProxy};
+use higuma_kubernetes::{PodError, PodProxy, Progress};
 use higuma_model::spec::{Dataplane, VERIFIED_WORKLOAD_LABEL};
 use higuma_model::{
     Document, Key, Kind, Resource, Role, Snapshot, Spec, Violation, check, count_values, labels,
@@ -31,8 +31,8 @@ pub(crate) struct VerifiedProxy {
     uris: Arc<[String]>,
     /// The settings of a pod that were ignored.
     problems: Vec<String>,
-    /// See [`PodProxy::awaits_replacement`].
-    awaits_replacement: bool,
+    /// See [`PodProxy::is_waiting`].
+    is_waiting: bool,
 }
 
 /// The reason a proxy's document was rejected.
@@ -53,7 +53,7 @@ impl VerifiedProxy {
     ) -> Result<Arc<Self>, VerifyError> {
         let principal = Principal::authenticate(zone, auth, &document.key());
         let mut principal = principal.map_err(VerifyError::Unauthenticated)?;
-        if let Some(derived) = Self::for_pod(zone, &principal, true) {
+        if let Some(derived) = Self::for_pod(zone, &principal, Progress::Stored) {
             return derived;
         }
         check_size(document).map_err(|violation| VerifyError::Invalid(vec![violation]))?;
@@ -83,7 +83,7 @@ impl VerifiedProxy {
             role,
             uris,
             problems: Vec::new(),
-            awaits_replacement: false,
+            is_waiting: false,
         }))
     }
 
@@ -92,17 +92,17 @@ impl VerifiedProxy {
     pub(super) fn for_pod(
         zone: &Zone,
         principal: &Principal,
-        may_wait: bool,
+        progress: Progress,
     ) -> Option<Result<Arc<Self>, VerifyError>> {
         let (pod, cluster) =
             (principal.pod()?, zone.kubernetes.as_ref()?.cluster().borrow().clone());
-        let derived = cluster.proxy(pod, principal.key(), &zone.store.snapshot(), may_wait);
+        let derived = cluster.proxy(pod, principal.key(), &zone.store.snapshot(), progress);
         Some(derived.map_err(VerifyError::Pod).and_then(|proxy| {
-            let PodProxy { document, problems, awaits_replacement } = proxy;
+            let PodProxy { document, problems, is_waiting } = proxy;
             let dataplane = canonical(&zone.role, &document).map_err(VerifyError::Invalid)?;
             let (role, uris) = (zone.role.clone(), uris(principal.key(), &dataplane));
             let (principal, document) = (principal.clone(), document.into());
-            Ok(Arc::new(Self { principal, document, role, uris, problems, awaits_replacement }))
+            Ok(Arc::new(Self { principal, document, role, uris, problems, is_waiting }))
         }))
     }
 
@@ -122,8 +122,8 @@ impl VerifiedProxy {
         &self.problems
     }
 
-    pub(super) fn awaits_replacement(&self) -> bool {
-        self.awaits_replacement
+    pub(super) fn is_waiting(&self) -> bool {
+        self.is_waiting
     }
 
     pub(crate) fn principal(&self) -> &Principal {
@@ -282,7 +282,7 @@ impl VerifiedProxy {
             role,
             uris,
             problems: Vec::new(),
-            awaits_replacement: false,
+            is_waiting: false,
         })
     }
 }

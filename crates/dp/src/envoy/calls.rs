@@ -130,7 +130,7 @@ fn refusal(call: &Call<'_>) -> Option<&'static str> {
         }
         "passthrough_disabled" => "the Mesh sets networking.outbound.passthrough to false",
         "undeclared_port" => {
-            "the mesh requires mTLS, and no inbound has this address and port; add one, or exclude \
+            "mTLS is strict, and no inbound has this address and port; add one, or exclude \
              the port in `higuma install transparent-proxy`. For a pod, add the port to a Service or to the \
              annotation traffic.kuma.io/exclude-inbound-ports. The proxy's metrics port needs a MeshMetric"
         }

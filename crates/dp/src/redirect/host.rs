@@ -70,6 +70,11 @@ pub(super) fn filters_by_owner() -> Result<bool> {
     Ok(!find_rules(&["skuid", "skgid", "owner"])?.is_empty())
 }
 
+/// Returns whether some TCP connections are exempt from connection tracking.
+pub(super) fn skips_tracking() -> Result<bool> {
+    Ok(find_rules(&["notrack", "NOTRACK"])?.iter().any(|rule| !rule.contains("udp")))
+}
+
 /// Returns the rules outside Higuma's table that contain one of `keywords`.
 fn find_rules(keywords: &[&str]) -> Result<Vec<String>> {
     let mut found = Vec::new();

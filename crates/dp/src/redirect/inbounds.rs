@@ -1,45 +1,51 @@
 //! Tells the rules which connections must reach the proxy, even if the host forwards their port or does not track it.
 //!
-//! The agent has no privileges to change rules. It changes their sets by sending empty datagrams, which they drop.
-//! Until it does, they send every connection to the proxy.
+//! The agent has no privileges to change rules. It changes their sets by sending tiny datagrams, which they drop.
+//! The elements expire unless it repeats that. Without them, the rules send every connection to the proxy.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, UdpSocket};
+use std::convert::Infallible;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Mutex;
+use std::time::Duration;
 
-use bytes::Bytes;
 use prost::{DecodeError, Message};
 
 use crate::lock;
 use crate::ports::inbound_address;
 use crate::relay::wire::{LISTENER, Response, TypedResource};
 
+/// Bounds how long forwarded ports are closed after the rules are restored.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Starts the name of the filter chain that passes the connections to undeclared ports through.
 const PASSTHROUGH_CHAIN: &str = "inbound:passthrough:";
 
-/// A set of the rules that the agent maintains.
+/// The meaning of a datagram. The value is the length of its payload, which no other datagram of the proxy has.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum InboundSet {
-    /// The ports of the inbounds.
-    Ports,
-    /// Those of them that accept only mTLS.
-    StrictPorts,
-    /// A flag, which has an element while the proxy accepts plaintext for all other ports.
+pub(super) enum Announcement {
+    /// Its destination is an inbound.
+    AddInbound = 1,
+    DeleteInbound,
+    /// The proxy accepts plaintext for all other destinations.
     Permissive,
+    Strict,
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Operation {
-    Add,
-    Delete,
-}
+impl Announcement {
+    pub(super) fn payload_bytes(self) -> usize {
+        self as usize
+    }
 
-impl InboundSet {
-    pub(super) const ALL: [Self; 3] = [Self::Ports, Self::StrictPorts, Self::Permissive];
+    fn send(self, destination: SocketAddr) {
+        let any: IpAddr = match destination {
+            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+        };
 
-    /// Returns the destination of the datagrams that apply `operation` to their port.
-    pub(super) fn address(self, operation: Operation) -> Ipv4Addr {
-        Ipv4Addr::new(127, 150, 7 + self as u8, 1 + operation as u8)
+        // The rules drop the datagram, so even success is an error.
+        if let Ok(socket) = UdpSocket::bind((any, 0)) {
+            drop(socket.send_to(&vec![0; self.payload_bytes()], destination));
+        }
     }
 }
 
@@ -53,40 +59,20 @@ struct Listener {
 /// `envoy.config.listener.v3.FilterChain`
 #[derive(Message)]
 struct FilterChain {
-    #[prost(bytes = "bytes", optional, tag = "6")]
-    transport_socket: Option<Bytes>,
     #[prost(string, tag = "7")]
     name: String,
 }
 
-/// What an inbound listener accepts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Accepts {
-    OnlyMtls,
-    Plaintext,
-    /// The listener to which connections are redirected, unless it closes those to undeclared ports.
-    UndeclaredPorts,
+#[derive(Debug)]
+struct InboundListener {
+    address: SocketAddr,
+    /// Whether it passes the connections to undeclared ports through.
+    passes_through: bool,
 }
 
-impl Listener {
-    fn accepts(&self) -> Accepts {
-        let chains = &self.filter_chains;
-        if chains.iter().any(|chain| chain.name.starts_with(PASSTHROUGH_CHAIN)) {
-            Accepts::UndeclaredPorts
-        } else if chains.iter().any(|chain| chain.transport_socket.is_none()) {
-            Accepts::Plaintext
-        } else {
-            Accepts::OnlyMtls
-        }
-    }
-}
-
-/// The inbound listeners of a transparent proxy.
+/// The inbound listeners of a transparent proxy, by name.
 #[derive(Debug, Default)]
-pub(crate) struct Inbounds {
-    /// By port, then by name. A port without listeners has yet to be deleted from the sets.
-    listeners: Mutex<BTreeMap<u16, BTreeMap<String, Accepts>>>,
-}
+pub(crate) struct Inbounds(Mutex<BTreeMap<String, InboundListener>>);
 
 impl Inbounds {
     /// Announces the listeners in a response for Envoy, so that the rules follow them before they are acknowledged.
@@ -95,43 +81,49 @@ impl Inbounds {
             return Ok(());
         }
 
-        let mut listeners = lock(&self.listeners);
-        for name in &response.removed {
-            if let Some(address) = inbound_address(name) {
-                listeners.entry(address.port()).or_default().remove(name);
-            }
-        }
+        let mut listeners = lock(&self.0);
         for resource in &response.resources {
             let TypedResource { name, any } = TypedResource::decode(resource.clone())?;
             let Some((address, any)) = inbound_address(&name).zip(any) else { continue };
-            let accepts = Listener::decode(any.value)?.accepts();
-            listeners.entry(address.port()).or_default().insert(name, accepts);
-        }
-        drop(listeners);
 
-        self.announce();
+            let chains = Listener::decode(any.value)?.filter_chains;
+            let passes_through =
+                chains.iter().any(|chain| chain.name.starts_with(PASSTHROUGH_CHAIN));
+            listeners.insert(name, InboundListener { address, passes_through });
+        }
+        for name in &response.removed {
+            if let Some(listener) = listeners.remove(name) {
+                Announcement::DeleteInbound.send(listener.address);
+            }
+        }
+        announce(&listeners);
         Ok(())
     }
 
-    /// Brings the sets up to date.
-    pub(super) fn announce(&self) {
-        let Ok(socket) = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)) else { return };
-        let update = |set: InboundSet, port: u16, is_member: bool| {
-            let operation = if is_member { Operation::Add } else { Operation::Delete };
-            // The rules drop the datagram, so even success is an error.
-            drop(socket.send_to(&[], (set.address(operation), port)));
-        };
-
-        let mut listeners = lock(&self.listeners);
-        let mut is_permissive = false;
-        for (port, by_name) in listeners.iter() {
-            let has_any = |wanted| by_name.values().any(|accepts| *accepts == wanted);
-            is_permissive |= has_any(Accepts::UndeclaredPorts);
-            update(InboundSet::Ports, *port, !by_name.is_empty());
-            update(InboundSet::StrictPorts, *port, has_any(Accepts::OnlyMtls));
+    /// Keeps the sets of the rules from expiring, and fills those of new rules.
+    pub(crate) async fn keep_announced(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(ANNOUNCE_INTERVAL).await;
+            announce(&lock(&self.0));
         }
-        // The flag ignores the port.
-        update(InboundSet::Permissive, 1, is_permissive);
-        listeners.retain(|_, by_name| !by_name.is_empty());
+    }
+}
+
+fn announce(listeners: &BTreeMap<String, InboundListener>) {
+    /// The discard port. The mode needs no particular destination.
+    const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9);
+
+    // A predecessor's announcements stay in effect while this proxy starts.
+    if listeners.is_empty() {
+        return;
+    }
+
+    for listener in listeners.values() {
+        Announcement::AddInbound.send(listener.address);
+    }
+    if listeners.values().any(|listener| listener.passes_through) {
+        Announcement::Permissive.send(NOWHERE);
+    } else {
+        Announcement::Strict.send(NOWHERE);
     }
 }

@@ -8,7 +8,7 @@ use higuma_model::spec::TransparentProxying;
 use ipnet::IpNet;
 
 use super::args::PortRange;
-use super::inbounds::{InboundSet, Operation};
+use super::inbounds::Announcement;
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
 pub(super) const DELETE: &str = "table inet higuma\ndelete table inet higuma\n";
@@ -23,20 +23,31 @@ pub(super) const INSTALLED_PROBE_PORT: u16 = 9;
 /// Like [`INSTALLED_PROBE_PORT`], but it does not respond while the rules are on standby.
 pub(super) const ACTIVE_PROBE_PORT: u16 = 10;
 
-/// Removes the table's rules, but keeps the sets that the agent maintains: the host's current and former resolvers,
-/// of which it has three at a time, and each [`InboundSet`].
+/// Empties the table, except for the [announcements](Announcement) of the agent. Its inbounds outlast its mode, so
+/// that none bypasses the proxy while they expire. The other sets have the host's current and former resolvers.
 const RESET: &str = "\
 table inet higuma {
   set resolvers4 { type ipv4_addr; flags dynamic; size 256; }
   set resolvers6 { type ipv6_addr; flags dynamic; size 256; }
-  set inbounds { type inet_service; flags dynamic; size 65535; }
-  set strict { type inet_service; flags dynamic; size 65535; }
-  set permissive { type pkt_type; flags dynamic; size 8; }
+  set inbounds4 { type ipv4_addr . inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
+  set inbounds6 { type ipv6_addr . inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
+  set permissive { type pkt_type; flags dynamic, timeout; timeout 90s; size 8; }
 }
 flush table inet higuma
+flush set inet higuma resolvers4
+flush set inet higuma resolvers6
 ";
-/// Matches while [`InboundSet::Permissive`] is set. A lookup needs a key, which this is for all packets to the host.
-const IS_PERMISSIVE: &str = "meta pkttype @permissive";
+/// Rules that skip the connections that the proxy would only pass through. The set `permissive` is a flag, whose key
+/// is the same for all packets to the host.
+const PASSED_THROUGH: [&str; 2] = [
+    "meta pkttype @permissive ip daddr . tcp dport != @inbounds4 return",
+    "meta pkttype @permissive ip6 daddr . tcp dport != @inbounds6 return",
+];
+const TO_INBOUND: [&str; 2] =
+    ["ip daddr . tcp dport @inbounds4", "ip6 daddr . tcp dport @inbounds6"];
+const FROM_INBOUND: [&str; 2] =
+    ["ip saddr . tcp sport @inbounds4", "ip6 saddr . tcp sport @inbounds6"];
+const UDP_HEADER_BYTES: usize = 8;
 
 /// Rules that give a redirected packet the destination that its sender chose.
 const TO_ORIGINAL: &[&str] = &[
@@ -128,6 +139,8 @@ pub(super) fn add_resolver(server: IpAddr) -> String {
 impl Rules {
     /// Returns a script for `nft -f` that replaces the rules in one transaction.
     pub(super) fn script(&self) -> String {
+        let track_input = Vec::from(TO_INBOUND.map(track));
+        let track_output = [TO_INBOUND.map(track), FROM_INBOUND.map(track)].concat();
         let chains = [
             Chain::new("inbound", "nat hook prerouting priority -110", self.inbound_chain()),
             Chain::new(
@@ -137,7 +150,7 @@ impl Rules {
             ),
             Chain::new(
                 "inbound_guard",
-                "filter hook input priority -170",
+                "filter hook prerouting priority -190",
                 self.inbound_guard_chain(),
             ),
             Chain::new("application", "nat hook output priority -120", self.application_chain()),
@@ -148,7 +161,10 @@ impl Rules {
                 "filter hook output priority raw",
                 self.announcements_chain(),
             ),
-            Chain::new("dns_zone", "filter hook output priority raw", self.dns_zone_chain()),
+            Chain::new("dns_zone", "filter hook output priority -320", self.dns_zone_chain()),
+            Chain::new("track_proxy", "filter hook output priority -310", self.track_proxy_chain()),
+            Chain::new("track_input", "filter hook prerouting priority -310", track_input),
+            Chain::new("track_output", "filter hook output priority -310", track_output),
             Chain::new("guard", "filter hook output priority -95", self.guard_chain()),
             Chain::new("source", "nat hook postrouting priority srcnat", self.source_chain()),
         ];
@@ -161,6 +177,7 @@ impl Rules {
         let rule = format!("add rule inet higuma outbound ip daddr {VIPS} meta l4proto tcp");
 
         let mut script = self.script() + &stop_redirecting();
+        script += "flush chain inet higuma track_input\nflush chain inet higuma track_output\n";
         script += &format!("{rule} meta skuid != {uid} redirect to :{}\n", self.outbound_port);
         script += &format!("{rule} tcp dport {ACTIVE_PROBE_PORT} drop\n");
         script
@@ -198,23 +215,15 @@ impl Rules {
         ])
     }
 
-    /// Returns an addition to [`script`](Self::script) that overrides the host's `notrack` rules for the connections
-    /// that the proxy needs. Those rules skip a packet that already has a zone.
-    pub(super) fn tracking_script(&self) -> String {
-        let Self { inbound_port, outbound_port, .. } = self;
-        let track = |condition: &str| format!("{condition} ct zone set 0");
-
-        let input = vec![track("tcp dport @inbounds fib daddr type local")];
-        let output = vec![
-            track("tcp sport @inbounds"),
-            track("oif lo tcp dport @inbounds"),
-            track(&format!("tcp sport {{ {inbound_port}, {outbound_port} }}")),
+    /// Overrides the host's `notrack` rules for the proxy's own ports and the VIPs.
+    fn track_proxy_chain(&self) -> Vec<String> {
+        let Self { inbound_port, outbound_port, dns_port, .. } = self;
+        let ports = format!("{{ {inbound_port}, {outbound_port}, {dns_port} }}");
+        vec![
+            track(&format!("meta l4proto {{ tcp, udp }} th sport {ports}")),
+            track(&format!("oif lo tcp dport {ports}")),
             track(&format!("ip daddr {VIPS} meta l4proto tcp")),
-        ];
-        add_chains(&[
-            Chain::new("track_input", "filter hook prerouting priority -310", input),
-            Chain::new("track_output", "filter hook output priority -310", output),
-        ])
+        ]
     }
 
     /// The proxy calls the application from a loopback address, which cannot be routed to a container.
@@ -241,64 +250,74 @@ impl Rules {
         ]
     }
 
-    /// Applies the datagrams of [`Inbounds`](super::Inbounds).
     fn announcements_chain(&self) -> Vec<String> {
-        let mut rules = vec![format!("meta skuid != {} return", self.proxy_uid)];
-        for set in InboundSet::ALL {
-            let element = match set {
-                InboundSet::Ports => "@inbounds { udp dport }",
-                InboundSet::StrictPorts => "@strict { udp dport }",
-                InboundSet::Permissive => "@permissive { meta pkttype }",
-            };
-            for (operation, verb) in [(Operation::Add, "add"), (Operation::Delete, "delete")] {
-                let announcement = format!("udp length 8 ip daddr {}", set.address(operation));
-                rules.push(format!("{announcement} {verb} {element}"));
-                rules.push(format!("{announcement} drop"));
+        let on_inbounds = |verb: &str| {
+            vec![
+                format!("{verb} @inbounds4 {{ ip daddr . udp dport }}"),
+                format!("{verb} @inbounds6 {{ ip6 daddr . udp dport }}"),
+            ]
+        };
+        let on_flag = |verb: &str| vec![format!("{verb} @permissive {{ meta pkttype }}")];
+
+        let mut rules = Vec::new();
+        for (announcement, actions) in [
+            (Announcement::AddInbound, on_inbounds("update")),
+            (Announcement::DeleteInbound, on_inbounds("delete")),
+            (Announcement::Permissive, on_flag("update")),
+            (Announcement::Strict, on_flag("delete")),
+        ] {
+            let length = UDP_HEADER_BYTES + announcement.payload_bytes();
+            let datagram = format!("udp length {length} meta skuid {}", self.proxy_uid);
+            for action in actions {
+                rules.push(format!("{datagram} {action}"));
             }
+            rules.push(format!("{datagram} drop"));
         }
         rules
     }
 
     /// Precedes the host's own translations, such as a container's published ports, so that they cannot bypass mTLS.
-    /// They come first only for a connection that the proxy would pass through.
     fn inbound_chain(&self) -> Vec<String> {
-        let is_undeclared = format!("{IS_PERMISSIVE} tcp dport != @inbounds return");
-        self.for_inbound("fib daddr type != local return", vec![is_undeclared, self.redirect()])
+        let redirect = self.redirect();
+        let mut actions = Vec::from(PASSED_THROUGH);
+        actions.push(&redirect);
+        self.for_inbound(&actions)
     }
 
-    /// Redirects the connections that the host has not translated, so that strict mTLS can close them later.
+    /// Redirects the other connections unless the host has translated them, so that strict mTLS can close them later.
     fn inbound_last_chain(&self) -> Vec<String> {
-        self.for_inbound("fib daddr type != local return", vec![self.redirect()])
+        self.for_inbound(&[&self.redirect()])
     }
 
     fn redirect(&self) -> String {
         format!("meta l4proto tcp redirect to :{}", self.inbound_port)
     }
 
-    /// A client can avoid the redirection: a stray ACK creates a connection tracking entry, and a
-    /// SYN that reuses it is not translated.
+    /// Drops the connections that would avoid the redirection. For example, a stray ACK creates a connection tracking
+    /// entry, and a SYN that reuses it goes where that went.
     fn inbound_guard_chain(&self) -> Vec<String> {
-        let mut actions = Vec::new();
-        // The host may translate an excluded port to another one.
-        for ports in &self.inbound.ports {
-            actions.push(format!("meta l4proto tcp ct original proto-dst {ports} return"));
-        }
-        for is_left_to_host in ["ct status dnat", "ct state untracked"] {
-            actions.push(format!("{IS_PERMISSIVE} tcp dport != @strict {is_left_to_host} return"));
-        }
-        actions.push(format!("tcp dport != {} drop", self.inbound_port));
-        self.for_inbound("iif lo return", actions)
+        let is_redirected =
+            format!("meta l4proto tcp ct reply proto-src {} return", self.inbound_port);
+
+        let mut actions = vec!["meta l4proto != tcp return", "iif lo return"];
+        // The kernel rejects this destination only after the redirection has replaced it.
+        actions.push("ip daddr 127.0.0.0/8 drop");
+        actions.extend(PASSED_THROUGH);
+        actions.push("ct state new ct status & confirmed == 0 return");
+        actions.push(&is_redirected);
+        actions.push("drop");
+        self.for_inbound(&actions)
     }
 
-    /// Returns a chain that applies `actions` to the new connections that are not excluded.
-    fn for_inbound(&self, first: &str, actions: Vec<String>) -> Vec<String> {
+    /// Returns a chain that applies `actions` to the new connections to this host that are not excluded.
+    fn for_inbound(&self, actions: &[&str]) -> Vec<String> {
         if !self.redirects_inbound {
             return Vec::new();
         }
 
-        let mut rules = vec![first.to_owned(), NOT_SYN.to_owned()];
+        let mut rules = vec![NOT_SYN.to_owned(), "fib daddr type != local return".to_owned()];
         rules.extend(self.inbound.rules("saddr"));
-        rules.extend(actions);
+        rules.extend(actions.iter().map(ToString::to_string));
         rules
     }
 
@@ -389,6 +408,11 @@ impl Exclusions {
         let rule = |family, networks| set(&format!("{family} {address} "), networks, " return");
         [rule("ip", v4), rule("ip6", v6)].into_iter().flatten()
     }
+}
+
+/// Returns a rule that makes the matching packets tracked, because a `notrack` rule skips those that have a zone.
+fn track(condition: &str) -> String {
+    format!("{condition} ct zone set 0")
 }
 
 /// Returns a chain that applies `actions` to the new connections that were redirected to `ports`.

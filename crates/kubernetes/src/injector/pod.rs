@@ -1,6 +1,6 @@
 //! The changes that put a pod into the mesh. Performs no I/O.
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args;
 use higuma_model::spec::TransparentProxying;
 use higuma_model::{DEFAULT_MESH, labels};
@@ -63,7 +63,7 @@ const ANNOTATIONS: [(&str, Check, &str); 24] = [
     (REACHABLE_BACKENDS, ANY, ""),
     (CONTAINER_PATCHES, ANY, ""),
     (ENV_VARS, (are_variables, "a list such as A=1;B=2, with at most 64 variables"), ""),
-    (PROBE_PROXY_PORT, (is_port, "a port; to keep a probe as it is, exclude its port"), ""),
+    (PROBE_PROXY_PORT, (is_port, "a port; to keep a probe as it is, make it an exec probe"), ""),
     (BUILTIN_DNS, SWITCH, ""),
     (WAIT_FOR_DRAIN, SWITCH, ""),
     ("kuma.io/builtin-dns-port", PORT, "HIGUMA_DNS_PORT"),
@@ -180,6 +180,19 @@ fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
     items(&pod["spec"]["initContainers"]).iter().chain(items(&pod["spec"]["containers"]))
 }
 
+/// Rejects a container that declares the user whose traffic is not redirected.
+fn check_users(pod: &Value, proxy_uid: u64) -> Result<()> {
+    let user_of = |object: &Value| object["securityContext"]["runAsUser"].as_u64();
+    for container in containers(pod) {
+        ensure!(
+            user_of(container).or_else(|| user_of(&pod["spec"])) != Some(proxy_uid),
+            "container {} would bypass the mesh: run it as a user other than {proxy_uid}",
+            text(&container["name"])
+        );
+    }
+    Ok(())
+}
+
 /// Rejects invalid annotations, and returns a warning for each unsupported one.
 pub(super) fn check_annotations(pod: &Value) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
@@ -232,16 +245,6 @@ impl Injection<'_> {
             return Ok((pod, Vec::new()));
         }
         let warnings = check_annotations(original)?;
-        for container in containers(original) {
-            let users =
-                [container, &pod["spec"]].map(|it| it["securityContext"]["runAsUser"].as_u64());
-            if users[0].or(users[1]) == Some(PROXY_UID.into()) {
-                let name = text(&container["name"]);
-                bail!(
-                    "container {name} would bypass the mesh: run it as a user other than {PROXY_UID}"
-                );
-            }
-        }
         let port = annotation(original, PROBE_PROXY_PORT).parse().unwrap_or(PROBE_PORT);
         let gateway = annotation(original, GATEWAY);
         let is_gateway = gateway == "provided" || switch(gateway) == Some(true);
@@ -265,6 +268,10 @@ impl Injection<'_> {
             added[0]["startupProbe"].is_null(),
             "a ContainerPatch cannot give {SIDECAR} a startupProbe: it becomes ready only after the next container has started"
         );
+        let patched_uid = added[0]["securityContext"]["runAsUser"].as_u64();
+        let proxy_uid =
+            patched_uid.filter(|_| !self.settings.cni).unwrap_or_else(|| PROXY_UID.into());
+        check_users(original, proxy_uid)?;
         if self.settings.cni {
             cni::add_settings(&mut pod, &mut added[1])?;
         }

@@ -87,7 +87,7 @@ fn token_of_an_earlier_pod_or_for_another_mesh_yields_no_proxy() {
     let other_mesh = Key::new(Kind::Dataplane, "other", "api-5f-x.shop");
     for (identity, key) in [(earlier, key()), (identity(), other_mesh)] {
         assert!(matches!(
-            cluster().proxy(&identity, &key, &snapshot([]), true),
+            cluster().proxy(&identity, &key, &snapshot([]), Progress::Acknowledged),
             Err(PodError::Unknown(_))
         ));
     }
@@ -95,7 +95,8 @@ fn token_of_an_earlier_pod_or_for_another_mesh_yields_no_proxy() {
 
 #[test]
 fn stored_proxy_stays_until_its_own_cluster_has_lost_the_pod() {
-    let proxy = cluster().proxy(&identity(), &key(), &snapshot([]), true).unwrap();
+    let proxy =
+        cluster().proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged).unwrap();
     let resource = stored(&proxy.document, Owner::Zone("east".into()));
     let (mut other, emptied) = (cluster(), Cluster { pods: table(&[]), ..cluster() });
     other.pods = Table { cluster: Some("cluster-2".into()), ..table(&[]) };
@@ -103,9 +104,12 @@ fn stored_proxy_stays_until_its_own_cluster_has_lost_the_pod() {
     for cluster in [Cluster::default(), other, stale] {
         assert!(!cluster.is_deleted(&resource));
         let state = snapshot([resource.clone()]);
-        assert_eq!(cluster.proxy(&identity(), &key(), &state, true).unwrap(), proxy);
+        assert_eq!(
+            cluster.proxy(&identity(), &key(), &state, Progress::Acknowledged).unwrap(),
+            proxy
+        );
         let earlier = PodIdentity { uid: "pod-0".to_owned(), ..identity() };
-        assert!(cluster.proxy(&earlier, &key(), &state, true).is_err());
+        assert!(cluster.proxy(&earlier, &key(), &state, Progress::Acknowledged).is_err());
     }
     assert!(emptied.is_deleted(&resource) && !cluster().is_deleted(&resource));
 }
@@ -138,7 +142,10 @@ fn ready_pod_does_not_wait_for_its_endpoint_slice_unless_the_service_has_no_sele
 fn terminating_pod_stays_ready_until_its_replacement_is_stored() {
     let record = |name: &str, slice_is_ready| {
         let cluster = Cluster { slices: table(&[slice(slice_is_ready)]), ..cluster() };
-        let document = cluster.proxy(&identity(), &key(), &snapshot([]), true).unwrap().document;
+        let document = cluster
+            .proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged)
+            .unwrap()
+            .document;
         stored(&Document { name: format!("{name}.shop"), ..document }, Owner::Zone("east".into()))
     };
     let [mut old, new, mut starting, mut unrelated, mut other_mesh] =
@@ -162,17 +169,90 @@ fn terminating_pod_stays_ready_until_its_replacement_is_stored() {
         let cluster = Cluster { pods: table(&pods.map(Value::clone)), ..cluster() };
         let new = new_is_ready.map(|is_ready| record("new", is_ready));
         let state = snapshot(new.into_iter().chain([record("api-5f-x", old_is_ready)]));
-        let proxy = cluster.proxy(&identity(), &key(), &state, true).unwrap();
+        let proxy = cluster.proxy(&identity(), &key(), &state, Progress::Acknowledged).unwrap();
         assert_eq!(is_ready(&proxy.document), expected, "{case}");
-        assert_eq!(proxy.awaits_replacement, expected, "{case}");
-        let overdue = cluster.proxy(&identity(), &key(), &state, false).unwrap();
-        assert_eq!((is_ready(&overdue.document), overdue.awaits_replacement), (false, expected));
+        assert_eq!(proxy.is_waiting, expected, "{case}");
+        let overdue = cluster.proxy(&identity(), &key(), &state, Progress::Overdue).unwrap();
+        assert_eq!((is_ready(&overdue.document), overdue.is_waiting), (false, expected));
+    }
+}
+
+/// Derives the pod's proxy in each step from the one before, and returns its inbounds as `PORT SERVICE STATE`.
+fn inbounds_after(steps: &[(&Cluster, Progress)]) -> Vec<String> {
+    let mut state = snapshot([]);
+    let mut inbounds = Vec::new();
+    for (cluster, progress) in steps {
+        let document = cluster.proxy(&identity(), &key(), &state, *progress).unwrap().document;
+        let resource = stored(&document, Owner::zone("east"));
+        inbounds = resource.decode::<higuma_model::spec::Dataplane>().unwrap().networking.inbound;
+        state = snapshot([resource]);
+    }
+
+    let describe = |inbound: &higuma_model::spec::Inbound| {
+        let state = if inbound.is_ready() { "ready" } else { "unready" };
+        let state = if inbound.is_unused() { "unused" } else { state };
+        format!("{} {} {state}", inbound.port, inbound.service())
+    };
+    inbounds.iter().map(describe).collect()
+}
+
+fn with_service(changes: &Value) -> Cluster {
+    let mut service = service();
+    json_patch::merge(&mut service["spec"], changes);
+    let pods = table(&[ready_pod("api-5f-x")]);
+    Cluster { services: table(&[service]), slices: table(&[]), pods, ..cluster() }
+}
+
+#[test]
+fn new_port_is_published_once_the_proxy_has_acknowledged_it() {
+    let before = with_service(&json!({}));
+    let after = with_service(&json!({"ports": [{"port": 80, "targetPort": 9090}]}));
+
+    let mut steps = vec![(&before, Progress::Acknowledged), (&after, Progress::Acknowledged)];
+    let waiting = ["9090 api_shop_svc_80 unused", "8080 api_shop_svc_80 ready"];
+    assert_eq!(inbounds_after(&steps), waiting);
+    steps.push((&after, Progress::Stored));
+    assert_eq!(inbounds_after(&steps), waiting);
+
+    let moved = ["9090 api_shop_svc_80 ready", "8080 api_shop_svc_80 unused"];
+    for progress in [Progress::Acknowledged, Progress::Overdue] {
+        let finished = [&steps[..], &[(&after, progress), (&after, Progress::Stored)]].concat();
+        assert_eq!(inbounds_after(&finished), moved);
+    }
+}
+
+#[test]
+fn deselected_pod_keeps_its_inbound_unless_its_own_labels_change() {
+    let selected = with_service(&json!({}));
+    let deselected = with_service(&json!({"selector": {"app": "green"}}));
+    let deleted = Cluster { services: table(&[]), ..selected.clone() };
+
+    let mut pod = ready_pod("api-5f-x");
+    pod["metadata"]["labels"]["app"] = "quarantined".into();
+    let relabeled = Cluster { pods: table(&[pod.clone()]), ..selected.clone() };
+    let replaced = Cluster { pods: table(&[pod, ready_pod("new")]), ..selected.clone() };
+
+    let without_service = "49151 api_shop_svc unused";
+    for (clusters, expected) in [
+        (vec![&deselected, &deselected], "8080 api_shop_svc_80 unused"),
+        (vec![&deselected, &selected], "8080 api_shop_svc_80 ready"),
+        (vec![&deselected, &deleted], without_service),
+        (vec![&relabeled], without_service),
+        (vec![&replaced, &replaced], "8080 api_shop_svc_80 ready"),
+        (vec![&replaced, &replaced, &relabeled], without_service),
+    ] {
+        let all = [&selected].into_iter().chain(clusters);
+        let steps = Vec::from_iter(all.map(|cluster| (cluster, Progress::Acknowledged)));
+        assert_eq!(inbounds_after(&steps), [expected]);
     }
 }
 
 #[test]
 fn omitted_pod_or_service_keeps_its_stored_inbounds() {
-    let document = cluster().proxy(&identity(), &key(), &snapshot([]), true).unwrap().document;
+    let document = cluster()
+        .proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged)
+        .unwrap()
+        .document;
     let resource = stored(&document, Owner::zone("east"));
     let state = snapshot([resource.clone()]);
     let tags = |document: &Document| document.spec["networking"]["inbound"][0]["tags"].clone();
@@ -188,7 +268,7 @@ fn omitted_pod_or_service_keeps_its_stored_inbounds() {
         .set(("shop".into(), "api".into()), Entry::Omitted { addresses: Vec::new() });
 
     for cluster in [without_pod, without_service] {
-        let proxy = cluster.proxy(&identity(), &key(), &state, true).unwrap();
+        let proxy = cluster.proxy(&identity(), &key(), &state, Progress::Acknowledged).unwrap();
         assert_eq!(tags(&proxy.document), tags(&document));
         assert!(proxy.problems[0].contains("--quota namespace/shop."));
         assert!(!cluster.is_deleted(&resource));
@@ -203,7 +283,8 @@ fn stored_proxy_loses_a_name_with_its_namespace() {
     let allowed =
         Cluster { namespaces: table(&[namespace]), services: table(&[named]), ..cluster() };
     let stored_in = |cluster: &Cluster| {
-        let proxy = cluster.proxy(&identity(), &key(), &snapshot([]), true).unwrap();
+        let proxy =
+            cluster.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged).unwrap();
         stored(&proxy.document, Owner::zone("east"))
     };
 
@@ -215,7 +296,10 @@ fn stored_proxy_loses_a_name_with_its_namespace() {
 
 #[test]
 fn omitted_pod_does_not_keep_a_released_address() {
-    let document = cluster().proxy(&identity(), &key(), &snapshot([]), true).unwrap().document;
+    let document = cluster()
+        .proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged)
+        .unwrap()
+        .document;
     let resource = stored(&document, Owner::zone("east"));
     let omitted_at = |address: &str| {
         let mut cluster = cluster();
@@ -230,14 +314,16 @@ fn omitted_pod_does_not_keep_a_released_address() {
     assert!(moved.has_released_address(&resource));
     assert!(moved.changed_omitted_proxies(&before).contains(key().name()));
 
-    let proxy = moved.proxy(&identity(), &key(), &snapshot([resource]), true).unwrap();
+    let proxy =
+        moved.proxy(&identity(), &key(), &snapshot([resource]), Progress::Acknowledged).unwrap();
     assert_eq!(proxy.document.spec["networking"]["address"], "10.0.0.8");
 }
 
 #[test]
 fn longest_service_account_stays_part_of_the_identity() {
     let identity = PodIdentity { service_account: "a".repeat(253), ..identity() };
-    let document = cluster().proxy(&identity, &key(), &snapshot([]), true).unwrap().document;
+    let document =
+        cluster().proxy(&identity, &key(), &snapshot([]), Progress::Acknowledged).unwrap().document;
     higuma_model::check(&document, true).unwrap();
     assert_eq!(document.labels["higuma.io/service-account"], identity.service_account);
 }
@@ -247,13 +333,16 @@ fn pod_on_the_host_network_has_no_dataplane() {
     let mut pod = pod();
     pod["spec"]["hostNetwork"] = json!(true);
     let cluster = Cluster { pods: table(&[pod]), ..cluster() };
-    let proxy = cluster.proxy(&identity(), &key(), &snapshot([]), true);
+    let proxy = cluster.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged);
     assert!(matches!(proxy, Err(PodError::Unknown(_))));
 }
 
 #[test]
 fn pod_without_a_sandbox_loses_its_proxy() {
-    let document = cluster().proxy(&identity(), &key(), &snapshot([]), true).unwrap().document;
+    let document = cluster()
+        .proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged)
+        .unwrap()
+        .document;
     let resource = stored(&document, Owner::zone("east"));
     let mut stopped = pod();
     stopped["status"]["conditions"] =
@@ -261,6 +350,6 @@ fn pod_without_a_sandbox_loses_its_proxy() {
     let cluster = Cluster { pods: table(&[stopped]), ..cluster() };
 
     assert!(cluster.has_released_address(&resource));
-    let proxy = cluster.proxy(&identity(), &key(), &snapshot([resource]), true);
+    let proxy = cluster.proxy(&identity(), &key(), &snapshot([resource]), Progress::Acknowledged);
     assert!(matches!(proxy, Err(PodError::Unknown(_))));
 }

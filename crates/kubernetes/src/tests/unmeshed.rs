@@ -26,7 +26,8 @@ fn mixed_cluster(pods: &[Value]) -> Cluster {
 }
 
 fn stored_dataplane() -> Resource {
-    let proxy = cluster().proxy(&identity(), &key(), &snapshot([]), true).unwrap();
+    let proxy =
+        cluster().proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged).unwrap();
     stored(&proxy.document, Owner::zone("east"))
 }
 
@@ -115,7 +116,9 @@ fn last_meshed_pod_serves_until_its_unmeshed_replacement_is_stored() {
     for leaving in [terminating, deselected] {
         let cluster = mixed_cluster(&[leaving, plain_pod()]);
         let is_ready = |store: Vec<Resource>| {
-            let proxy = cluster.proxy(&identity(), &key(), &snapshot(store), true).unwrap();
+            let proxy = cluster
+                .proxy(&identity(), &key(), &snapshot(store), Progress::Acknowledged)
+                .unwrap();
             proxy.document.spec["networking"]["inbound"][0]["health"].is_null()
         };
         assert!(is_ready(vec![stored_dataplane()]));
@@ -132,7 +135,8 @@ fn unmeshed_pods_serve_until_their_meshed_replacement_is_stored() {
     let stored_service = stored(&before, Owner::zone("east"));
 
     let unselected = Cluster { services: table(&[]), ..cluster() };
-    let proxy = unselected.proxy(&identity(), &key(), &snapshot([]), true).unwrap();
+    let proxy =
+        unselected.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged).unwrap();
     let without_inbound = stored(&proxy.document, Owner::zone("east"));
 
     let switched = Cluster { slices: table(&[slice(true)]), ..mixed };
@@ -163,7 +167,8 @@ fn terminating_pod_is_labeled() {
     terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     let label = |pod: Value| {
         let cluster = Cluster { pods: table(&[pod]), ..cluster() };
-        let proxy = cluster.proxy(&identity(), &key(), &snapshot([]), true).unwrap();
+        let proxy =
+            cluster.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged).unwrap();
         proxy.document.labels.get(higuma_model::labels::TERMINATING).cloned()
     };
 

@@ -69,7 +69,7 @@ const INBOUND: &[Field] = &[
         .doc("The health of the application. If absent, the inbound is ready."),
     field(8, "serviceProbe", Message(SERVICE_PROBE))
         .doc("A periodic check of the application's port, which determines health."),
-    field(9, "state", INBOUND_STATE).doc("NotReady and Ignored are stored as health.ready: false."),
+    field(9, "state", INBOUND_STATE).doc("NotReady and Ignored set health.ready to false. An Ignored inbound does not count as failing."),
     field(10, "name", Text).doc(
         "The name that a policy's sectionName matches. An unnamed inbound is matched by \
              its port.",
@@ -294,8 +294,11 @@ pub(super) fn normalize_inbounds(dataplane: &mut Map<String, Value>) -> bool {
         let Value::Object(fields) = inbound else { continue };
         let [state, protocol] = ["state", "protocol"].map(|field| fields.shift_remove(field));
         changed |= state.is_some() || protocol.is_some();
-        if state.is_some() {
+        if let Some(state) = state {
             inbound["health"] = json!({"ready": false});
+            if state == "Ignored" {
+                inbound["state"] = state;
+            }
         }
         if let Some(protocol) = protocol {
             inbound["tags"][PROTOCOL_TAG] = protocol;

@@ -223,9 +223,11 @@ fn stores_inbound_state_and_protocol_as_health_and_tag() {
             .to_string()
     };
     let tags = |protocol| json!({"kuma.io/protocol": protocol, "z": "1"});
-    let expected =
-        canonical(json!({"tags": tags("grpc"), "health": {"ready": false}, "name": "a"}));
-    for state in ["NotReady", "Ignored"] {
+    let not_ready = json!({"tags": tags("grpc"), "health": {"ready": false}, "name": "a"});
+    let ignored = json!({"tags": tags("grpc"), "state": "Ignored", "name": "a"});
+    assert_ne!(canonical(not_ready.clone()), canonical(ignored.clone()));
+    for (state, expected) in [("NotReady", not_ready), ("Ignored", ignored)] {
+        let expected = canonical(expected);
         let inbound = json!({"name": "a", "protocol": "grpc", "state": state, "health": {"ready": true}, "tags": tags("tcp")});
         assert_eq!(canonical(inbound), expected);
     }

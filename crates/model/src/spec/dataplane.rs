@@ -80,9 +80,21 @@ pub struct Inbound {
     /// The application's health as reported by the agent or a platform. `None` means ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<InboundState>,
     /// The probe that determines `health`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_probe: Option<ServiceProbe>,
+}
+
+/// The states of an inbound that its health does not express.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum InboundState {
+    /// It is not ready, but has not failed either. It keeps its listener, and so its connections.
+    Ignored,
+    /// Stored only as the inbound's health.
+    #[serde(other)]
+    NotReady,
 }
 
 /// The health of an inbound. An empty object means not ready.
@@ -185,6 +197,11 @@ impl Inbound {
 
     pub fn is_ready(&self) -> bool {
         self.health.is_none_or(|health| health.ready)
+    }
+
+    /// Returns whether it is not meant to get traffic, so that its health does not count.
+    pub fn is_unused(&self) -> bool {
+        self.port == Self::UNUSED_PORT || self.state == Some(InboundState::Ignored)
     }
 
     pub fn protocol(&self) -> Protocol {

@@ -21,8 +21,8 @@ pub use higuma_policy::{Protocol, SERVICE_TAG, TagSelector as Selector, Tags};
 
 pub use cluster_service::{ClusterService, ClusterServicePort, EndpointGroup, UnmeshedEndpoints};
 pub use dataplane::{
-    Admin, Dataplane, Gateway, GatewayType, Health, HttpProbe, Inbound, Networking, Outbound,
-    ProbeEndpoint, ProbeSettings, Probes, ServiceProbe,
+    Admin, Dataplane, Gateway, GatewayType, Health, HttpProbe, Inbound, InboundState, Networking,
+    Outbound, ProbeEndpoint, ProbeSettings, Probes, ServiceProbe,
 };
 pub use egress::{EGRESS_IDENTITY, EgressNetworking, ZoneEgress};
 pub use higuma_policy::identity::{
@@ -53,3 +53,5 @@ pub use zone::{Zone, ZoneStatus};
 pub const PROTOCOL_TAG: &str = "kuma.io/protocol";
 /// The tag that names the zone. The zone control plane sets it.
 pub const ZONE_TAG: &str = "kuma.io/zone";
+/// On the inbound of a pod, the port of the Service that leads to it.
+pub const SERVICE_PORT_TAG: &str = "k8s.kuma.io/service-port";

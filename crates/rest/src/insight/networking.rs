@@ -1,7 +1,7 @@
 //! The few fields of a Dataplane that a summary needs. A zone can store millions of other tags.
 
 use higuma_model::Resource;
-use higuma_model::spec::Health;
+use higuma_model::spec::{Health, Inbound, InboundState};
 use serde::Deserialize;
 
 #[derive(Default, Deserialize)]
@@ -21,9 +21,10 @@ pub(super) struct Networking {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Endpoint {
-    pub(super) port: u16,
+    port: u16,
     pub(super) tags: ServiceTags,
     health: Option<Health>,
+    state: Option<InboundState>,
 }
 
 #[derive(Default, Deserialize)]
@@ -42,6 +43,11 @@ impl Networking {
 }
 
 impl Endpoint {
+    /// See [`Inbound::is_unused`].
+    pub(super) fn is_unused(&self) -> bool {
+        Inbound { port: self.port, state: self.state, ..Inbound::default() }.is_unused()
+    }
+
     pub(super) fn is_ready(&self) -> bool {
         self.health.is_none_or(|health| health.ready)
     }

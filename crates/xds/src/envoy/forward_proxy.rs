@@ -18,12 +18,16 @@ use envoy_types::pb::envoy::extensions::filters::network::sni_dynamic_forward_pr
 use envoy_types::pb::envoy::extensions::filters::network::sni_dynamic_forward_proxy::v3::filter_config::PortSpecifier;
 
 use super::filter;
-use super::message::{pack, seconds, text_format};
+use super::message::{pack, seconds, text_format, uint32};
 
 /// Envoy requires a default, which the original port always overrides.
 const DEFAULT_PORT: u32 = 443;
 /// How long a failed lookup is remembered. The default is a minute.
 const RETRY_SECS: i64 = 5;
+/// Each name and port takes an entry, which Envoy keeps resolving until it has been unused for this long.
+const UNUSED_SECS: i64 = 10;
+/// Connections to further ones fail. The default of 1,024 is less than a port scan takes.
+const MAX_DESTINATIONS: u32 = 16_384;
 
 /// The cluster and the filters share a cache only if they configure it alike.
 fn dns_cache() -> DnsCacheConfig {
@@ -31,6 +35,8 @@ fn dns_cache() -> DnsCacheConfig {
         name: "passthrough".to_owned(),
         dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
         dns_refresh_rate: seconds(RETRY_SECS),
+        host_ttl: seconds(UNUSED_SECS),
+        max_hosts: uint32(MAX_DESTINATIONS),
         ..Default::default()
     }
 }

@@ -11,13 +11,14 @@ use envoy_types::pb::envoy::r#type::v3::{CodecClientType, Int64Range};
 use higuma_policy::plan::{ConnectionLimits, HealthCheck, HealthProbe, OutlierDetection, Panic};
 use prost::Message as _;
 
-use super::limits::LIMITED_CHECK_STATUS;
 use super::message::{boolean, duration, header, headers, pack, percent, uint32};
 use super::protocol;
 use crate::names::HEALTH_CHECK_HEADER;
 use crate::plan::ClusterPlan;
 
 pub(super) const GRPC_CHECK_PATH: &str = "/grpc.health.v1.Health/Check";
+/// The status of a check that a sidecar keeps from its application. It counts as a success, and applications do not use it.
+pub(super) const SKIPPED_CHECK_STATUS: u16 = 506;
 /// The value of `grpc.health.v1.HealthCheckResponse.status` for a healthy server.
 const SERVING: i32 = 1;
 /// The status that Envoy expects of an HTTP check by default.
@@ -166,7 +167,7 @@ fn health_check(plan: &HealthCheck, cluster: &ClusterPlan) -> core::HealthCheck 
         if request.expected_statuses.is_empty() {
             request.expected_statuses.push(status_range(DEFAULT_STATUS));
         }
-        request.expected_statuses.push(status_range(LIMITED_CHECK_STATUS));
+        request.expected_statuses.push(status_range(SKIPPED_CHECK_STATUS));
     }
 
     core::HealthCheck {

@@ -11,9 +11,10 @@ use envoy_types::pb::envoy::extensions::http::original_ip_detection::custom_head
 use envoy_types::pb::google::protobuf::Any;
 use higuma_policy::plan::UNDELIVERED_HEADER;
 
+use super::health::{GRPC_CHECK_PATH, SKIPPED_CHECK_STATUS};
 use super::message::{ads, header, inline_text, pack, seconds, uint32};
 use super::{access_log, failures, filter, limits, protocol, rbac, tracing};
-use crate::names;
+use crate::names::{self, HEALTH_CHECK_HEADER};
 use crate::plan::{Availability, Direction, HttpPlan};
 
 const NO_LIMIT: i64 = 0;
@@ -153,12 +154,29 @@ pub(super) fn for_availability(availability: Availability) -> Option<(String, An
 }
 
 /// Returns a script that refuses requests as undelivered. Only a proxy that can choose another instance sends an SNI.
+///
+/// An ingress stands for its whole zone, so this must not eject it: health checks pass, and outlier detection does not
+/// count the status 421. gRPC has no such status.
 fn refuse_proxies() -> String {
+    /// The caller's proxy may not keep a larger body for a retry.
+    const MAX_BODY_BYTES: u32 = 1 << 20;
+
     format!(
         r#"function envoy_on_request(request)
-  if request:connection():ssl() and request:streamInfo():requestedServerName() ~= "" then
-    request:streamInfo():drainConnectionUponCompletion()
-    request:respond({{[":status"] = "503", ["{UNDELIVERED_HEADER}"] = "true"}}, "the instance is not ready\n")
+  if not request:connection():ssl() or request:streamInfo():requestedServerName() == "" then
+    return
+  end
+  request:streamInfo():drainConnectionUponCompletion()
+
+  local headers = request:headers()
+  if headers:get("{HEALTH_CHECK_HEADER}") then
+    if headers:get(":path") ~= "{GRPC_CHECK_PATH}" then
+      request:respond({{[":status"] = "{SKIPPED_CHECK_STATUS}"}}, "")
+    end
+  elseif (tonumber(headers:get("content-length") or "") or 0) <= {MAX_BODY_BYTES} then
+    local is_grpc = (headers:get("content-type") or ""):find("application/grpc", 1, true)
+    local status = is_grpc and "503" or "421"
+    request:respond({{[":status"] = status, ["{UNDELIVERED_HEADER}"] = "true"}}, "the instance is not ready\n")
   end
 end
 "#

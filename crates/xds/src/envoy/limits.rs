@@ -68,9 +68,6 @@ pub(super) fn connections(rate: Rate) -> Filter {
     filter::inline("envoy.filters.network.local_ratelimit", pack(config))
 }
 
-/// The status of a health check that exceeds a rate limit. It counts as a success, and applications do not use it.
-pub(super) const LIMITED_CHECK_STATUS: u16 = 506;
-
 /// Returns a virtual host's configuration of each filter. A route's would give it buckets of its own.
 /// `status` overrides that of the policies.
 pub(super) fn requests(

@@ -27,7 +27,7 @@ use super::matcher::{first_of, is, predicate, select};
 use super::message::{boolean, cidr, inline_text, pack, seconds};
 use super::{failures, filter, forward_proxy, http, internal};
 use crate::names;
-use crate::plan::{Direction, ListenerPlan, Refusal, Unmatched, VipAction, VipRule};
+use crate::plan::{Direction, ListenerPlan, Refusal, Unmatched, VipAction, VipMatch, VipRule};
 
 /// A client that waits for its server's greeting is delayed by this on an inspected port.
 const INSPECTION_TIMEOUT_SECS: i64 = 1;
@@ -64,15 +64,19 @@ pub(super) fn listener(
             chains.push(chain);
         }
     };
-    for VipRule { address, port, action } in &unmatched.vips {
+    for VipRule { address, matches, action } in &unmatched.vips {
         let chain = match action {
             VipAction::Refuse => tcp_chain(&Err(Refusal::NotReachable)),
             VipAction::Inspect => tcp_chain(&unmatched.others),
             VipAction::Resolve(name) => resolving_chain(name),
         };
-        let mut conditions = vec![is_within(vec![cidr((*address).into(), 32)])];
-        conditions.extend(port.map(has_port));
-        add(conditions, chain);
+        let mut all = vec![is_within(vec![cidr((*address).into(), 32)])];
+        match matches {
+            VipMatch::Any => {}
+            VipMatch::Port(port) => all.push(has_port(*port)),
+            VipMatch::Passthrough(entry) => all.extend(conditions(entry)),
+        }
+        add(all, chain);
     }
     let is_ipv4 = plan.address.0.is_ipv4();
     let vips = (plan.direction == Direction::Outbound && is_ipv4 && !plan.is_internal)

@@ -109,7 +109,7 @@ fn health_check_routes(default: &pb::Route, plan: &RouteTable) -> Vec<u8> {
     let is_check = HeaderMatch::new(names::HEALTH_CHECK_HEADER, ValueMatch::Present);
     route.r#match.get_or_insert_default().headers.push(header_matcher(&is_check));
 
-    let status = Some(limits::LIMITED_CHECK_STATUS);
+    let status = Some(health::SKIPPED_CHECK_STATUS);
     let rate_limits = limits::requests(&plan.limits, plan.authorization.is_some(), status);
     let encode = |route: &pb::Route, filters: &[(String, Any)]| {
         let mut encoded = route.encode_to_vec();
@@ -118,7 +118,7 @@ fn health_check_routes(default: &pb::Route, plan: &RouteTable) -> Vec<u8> {
     };
 
     let mut encoded = Vec::new();
-    if !rate_limits.is_empty() {
+    if plan.serves_grpc && !rate_limits.is_empty() {
         let mut grpc = route.clone();
         let path = pb::route_match::PathSpecifier::Path(health::GRPC_CHECK_PATH.to_owned());
         grpc.r#match.get_or_insert_default().path_specifier = Some(path);

@@ -20,7 +20,8 @@ use higuma_policy::plan::{
 };
 use higuma_policy::services::{Origination, Pem};
 use higuma_policy::{
-    Context, Labels, Policy, PolicyRole, Report, Selection, Selector, Severity, subset_tags,
+    Context, Labels, Policy, PolicyRole, Protocol, Report, Selection, Selector, Severity,
+    subset_tags,
 };
 
 use super::costs::CLUSTER_BYTES;
@@ -699,6 +700,7 @@ impl Egress<'_> {
             authorization: Some(mtls.clone()),
             rewrites_host: true,
             availability: Availability::Ready,
+            serves_grpc: protocol != Protocol::Http,
             add_to_requests: None,
             remove_from_requests: PRIVATE_HEADERS,
             remove_from_responses: &[UNDELIVERED_HEADER],

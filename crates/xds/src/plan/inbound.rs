@@ -126,12 +126,14 @@ impl Sidecar<'_> {
     /// Returns the availability of the inbounds that share an address.
     fn availability(&self, (_, port): Address) -> Availability {
         let inbounds = self.dataplane.networking.inbound.iter();
-        let mut on_port = inbounds.filter(|inbound| inbound.port == port).peekable();
-        if on_port.peek().is_none() || on_port.any(Inbound::is_ready) {
+        let on_port = Vec::from_iter(inbounds.filter(|inbound| inbound.port == port));
+        if on_port.is_empty() || on_port.iter().any(|inbound| inbound.is_ready()) {
             return Availability::Ready;
         }
 
-        if self.mesh.is_running_pod(&self.proxy.key) {
+        if on_port.iter().all(|inbound| inbound.is_unused()) {
+            Availability::Draining
+        } else if self.mesh.is_running_pod(&self.proxy.key) {
             Availability::Unready
         } else if self.mesh.serves_while_terminating(&self.proxy.key) {
             Availability::Draining
@@ -196,6 +198,7 @@ impl Sidecar<'_> {
                 limits: std::mem::take(&mut plan.request_limits),
                 rewrites_host: false,
                 availability: self.availability(inbound.address),
+                serves_grpc: protocol != Protocol::Http,
                 add_to_requests: None,
                 authorization: mtls.clone(),
                 remove_from_requests: PROXY_REQUEST_HEADERS,

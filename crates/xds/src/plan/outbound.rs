@@ -193,7 +193,7 @@ impl Sidecar<'_> {
         let Some(service) = self.mesh.service(service) else { return Vec::new() };
         let mut names = Vec::new();
         for host in &service.hosts {
-            match self.world.host_claim(&self.mesh_name, &service.name, &host.name) {
+            match self.world.port_claim(&self.mesh_name, service, host) {
                 Some(VipClaim::Owned(ip)) if self.bind((ip.into(), host.port)).is_ok() => {
                     let to = Destination { service: service.name.clone(), tags: host.tags.clone() };
                     self.add_outbound((ip.into(), host.port), &to);

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use higuma_policy::plan::{Host, PassthroughMatch};
+use higuma_policy::plan::Host;
 
 use super::{
     Address, ClusterPlan, Direction, Discovery, Handler, ListenerPlan, Sidecar, Unmatched,
-    VipAction, VipRule,
+    VipAction, VipMatch, VipRule,
 };
 use crate::names;
 use crate::proxy::ListenerRevision;
@@ -16,15 +16,9 @@ impl Sidecar<'_> {
     /// Keeps the other ports of each ExternalService's host name open, as far as passthrough allows them.
     pub(super) fn add_vip_rules(&mut self, unmatched: &mut Unmatched) {
         for name in self.world.intercepted_names(self.proxy.key.mesh()) {
-            if unmatched.others.is_ok() {
-                unmatched.vips.extend(rules_for_any_port(&name));
-                continue;
-            }
-
             higuma_meter::charge(unmatched.allowed.len());
-            for (entry, _) in &unmatched.allowed {
-                unmatched.vips.extend(rules_for_match(&name, entry));
-            }
+            let rules = vip_rules(&name, unmatched);
+            unmatched.vips.extend(rules);
         }
 
         if unmatched.resolves_names() {
@@ -58,7 +52,8 @@ impl Sidecar<'_> {
         self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
 
         let others = std::mem::replace(&mut all.others, Ok(name));
-        let inspected = Unmatched { closed: Arc::default(), vips: Vec::new(), allowed, others };
+        let vips = all.vips.extract_if(.., |rule| matches!(rule.matches, VipMatch::Passthrough(_)));
+        let inspected = Unmatched { closed: Arc::default(), vips: vips.collect(), allowed, others };
         let handler = Handler::Redirected(inspected);
         let listener = ListenerPlan {
             is_internal: true,
@@ -69,31 +64,36 @@ impl Sidecar<'_> {
     }
 }
 
-/// A declared port has no listener only if the proxy may not call it.
-fn rules_for_any_port(name: &InterceptedName) -> Vec<VipRule> {
-    let address = name.address;
+fn vip_rules(name: &InterceptedName, unmatched: &Unmatched) -> Vec<VipRule> {
+    let rule = |matches, action| VipRule { address: name.address, matches, action };
+    let resolve = || VipAction::Resolve(name.name.clone());
+
+    let entries = unmatched.allowed.iter().map(|(entry, _)| entry);
+    let entries = Vec::from_iter(entries.filter(|entry| host_matches(&entry.host, &name.name)));
+    if entries.is_empty() && unmatched.others.is_err() {
+        return Vec::new();
+    }
+
+    // A declared port has no listener only if the proxy may not call it.
     let mut rules = Vec::new();
     for port in &name.ports {
-        rules.push(VipRule { address, port: Some(*port), action: VipAction::Refuse });
+        rules.push(rule(VipMatch::Port(*port), VipAction::Refuse));
     }
-    rules.push(VipRule { address, port: None, action: VipAction::Resolve(name.name.clone()) });
+    if unmatched.others.is_ok() {
+        rules.push(rule(VipMatch::Any, resolve()));
+        return rules;
+    }
+
+    for entry in entries {
+        // The cluster of any other match would connect to the VIP.
+        let has_own_lookup =
+            entry.port.is_some() && entry.host == Host::Name(name.name.to_string());
+        if !has_own_lookup {
+            rules.push(rule(VipMatch::Passthrough(entry.clone()), resolve()));
+        }
+    }
+    rules.push(rule(VipMatch::Any, VipAction::Inspect));
     rules
-}
-
-fn rules_for_match(name: &InterceptedName, entry: &PassthroughMatch) -> Vec<VipRule> {
-    if !host_matches(&entry.host, &name.name) {
-        return Vec::new();
-    }
-    let Some(port) = entry.port else { return rules_for_any_port(name) };
-    if name.ports.contains(&port) {
-        return Vec::new();
-    }
-
-    let action = match &entry.host {
-        Host::Name(exact) if **exact == *name.name => VipAction::Inspect,
-        _ => VipAction::Resolve(name.name.clone()),
-    };
-    vec![VipRule { address: name.address, port: Some(port), action }]
 }
 
 /// Returns whether `host` is this name, or a wildcard that covers it.

@@ -234,15 +234,21 @@ impl Unmatched {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct VipRule {
     pub(crate) address: Ipv4Addr,
-    /// `None` matches any port.
-    pub(crate) port: Option<u16>,
+    pub(crate) matches: VipMatch,
     pub(crate) action: VipAction,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum VipMatch {
+    Any,
+    Port(u16),
+    Passthrough(PassthroughMatch),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum VipAction {
     Refuse,
-    /// Treats it like a connection to any other address, for a match that resolves the name itself.
+    /// Treats it like a connection to any other address.
     Inspect,
     /// Passes it through to the same port of this host name.
     Resolve(Arc<str>),
@@ -256,7 +262,7 @@ pub(crate) enum Refusal {
     PassthroughDisabled,
     /// A MeshPassthrough selects the proxy, and has no match for the destination.
     NoPassthroughMatch,
-    /// The mesh requires mTLS, and no inbound has the destination's address and port.
+    /// The mesh or one of the inbounds requires mTLS, and no inbound has the destination's address and port.
     UndeclaredPort,
 }
 
@@ -287,6 +293,8 @@ pub(crate) struct RouteTable {
     /// Whether a request to a server with a DNS name gets that as its host, unless its route sets one.
     pub(crate) rewrites_host: bool,
     pub(crate) availability: Availability,
+    /// Whether its servers speak HTTP/2, and so can have gRPC health checks.
+    pub(crate) serves_grpc: bool,
     /// Headers that only proxies exchange.
     pub(crate) add_to_requests: Option<HeaderUpdate>,
     pub(crate) remove_from_requests: &'static [&'static str],

@@ -79,6 +79,14 @@ impl<'a> Sidecar<'a> {
         self.add_direct_access(&direct_services);
     }
 
+    /// The application behind a strict inbound may also listen on other addresses and ports, which would bypass mTLS.
+    /// The inbounds must be planned.
+    fn closes_undeclared_ports(&self) -> bool {
+        let listeners = self.plan.listeners.iter();
+        let mut inbounds = listeners.filter(|listener| listener.direction == Direction::Inbound);
+        self.mesh.is_strict() || inbounds.any(|listener| !listener.accepts_plaintext)
+    }
+
     fn add_redirect_listener(&mut self, redirect: Redirect, address: Address) {
         let whole = self.whole.clone();
         let (allows_passthrough, matches) = match &whole.settings.passthrough {
@@ -89,7 +97,7 @@ impl<'a> Sidecar<'a> {
             Some(Passthrough::Only(matches)) => (false, &matches[..]),
         };
         let (direction, passthrough) = match redirect {
-            Redirect::Inbound if self.mesh.is_strict() => {
+            Redirect::Inbound if self.closes_undeclared_ports() => {
                 (Direction::Inbound, Err(Refusal::UndeclaredPort))
             }
             Redirect::Inbound => {

@@ -255,6 +255,19 @@ fn is_part(service: &ServiceMeta, labels: &Tags) -> bool {
     service.kind == ServiceKind::MeshService && !labels.is_empty() && service.has_labels(labels)
 }
 
+/// Returns whether a port's traffic goes to an inbound that its MeshService selects. A Kubernetes Service's new
+/// `targetPort` reaches its MeshService and each of its pods at different times, so those also match by tag.
+fn leads_to(port: &ServicePort, inbound: &Inbound<'_>) -> bool {
+    if port.spec.targets(inbound) {
+        return true;
+    }
+
+    let manager = port.meta.labels.get(labels::MANAGED_BY);
+    let tag = inbound.tags.get(higuma_model::spec::SERVICE_PORT_TAG);
+    manager.is_some_and(|manager| manager == labels::SERVICE_CONTROLLER)
+        && tag.is_some_and(|number| number.parse() == Ok(port.spec.port))
+}
+
 /// Returns the ports of a resource that lead to an inbound of this zone.
 fn targeting<'a>(
     resource: &'a ServiceResource,
@@ -263,7 +276,7 @@ fn targeting<'a>(
 ) -> Vec<&'a Arc<str>> {
     match &resource.backing {
         Backing::Local(selector) if selector.selects(proxy, inbound) => {
-            let ports = resource.ports.iter().filter(|port| port.spec.targets(inbound));
+            let ports = resource.ports.iter().filter(|port| leads_to(port, inbound));
             ports.map(|port| &port.id).collect()
         }
         _ => Vec::new(),
@@ -403,7 +416,7 @@ impl MeshWorld {
             proxy.inbounds.iter().zip(&dataplane.networking.inbound).enumerate()
         {
             // This rules out most inbounds without a lookup of their instances.
-            if !resource.ports.iter().any(|port| port.spec.targets(own)) {
+            if !resource.ports.iter().any(|port| leads_to(port, own)) {
                 continue;
             }
 

@@ -175,6 +175,28 @@ impl World {
         })
     }
 
+    /// Like [`host_claim`](Self::host_claim), but the ExternalServices of one server share its name for different ports.
+    pub(crate) fn port_claim(
+        &self,
+        mesh: &str,
+        service: &Service,
+        host: &Host,
+    ) -> Option<VipClaim> {
+        let claim = self.host_claim(mesh, &service.name, &host.name)?;
+        let VipClaim::TakenBy(holder) = &claim else { return Some(claim) };
+        let Some(holder) = self.mesh(mesh).and_then(|mesh| mesh.service(holder)) else {
+            return Some(claim);
+        };
+
+        let is_server = |of: &Service| of.intercepted().any(|server| server.address == *host.name);
+        let is_taken =
+            holder.hosts.iter().any(|own| own.name == host.name && own.port == host.port);
+        if is_server(service) && is_server(holder) && !is_taken {
+            return Some(VipClaim::Owned(self.vips.get(&host.name)?.address));
+        }
+        Some(claim)
+    }
+
     /// Returns the VIP of a host name, if `service` holds it.
     pub(crate) fn held_vip(&self, mesh: &str, service: &str, name: &str) -> Option<Ipv4Addr> {
         match self.host_claim(mesh, service, name)? {

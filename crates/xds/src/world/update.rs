@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use higuma_meter::Limits;
-use higuma_model::spec::{Dataplane, Inbound, Mesh, MtlsProgress};
+use higuma_model::spec::{Dataplane, Mesh, MtlsProgress};
 use higuma_model::spec::{Vip, ZONE_TAG, ZoneIngress, ZoneStatus};
 use higuma_model::vip::is_mesh_name;
 use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError, labels};
@@ -398,7 +398,7 @@ impl World {
             let ready = inbound.is_ready() && !resource.is_starting();
             let service_port = inbound.application_port();
             let terminating = !inbound.is_ready()
-                && port != Inbound::UNUSED_PORT
+                && !inbound.is_unused()
                 && resource
                     .labels
                     .get(labels::TERMINATING)

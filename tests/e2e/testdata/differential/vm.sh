@@ -10,14 +10,14 @@ declare -A inbounds=(
     [client]='client:8080:http'
     [member]='pool:8084:tcp'
     [docker]='published:8080:http container:8081:http:"serviceAddress":"172.30.0.2"'
-    [server]='web:8080:http raw:8081:tcp h2:8082:http2 pool:8084:tcp redis:6379:tcp websocket:8090:http checksum:7000:tcp'
+    [server]='web:8080:http raw:8081:tcp h2:8082:http2 pool:8084:tcp redis:6379:tcp websocket:8090:http checksum:7000:tcp untracked:8091:tcp'
 )
 if has_all_rows; then
     inbounds[server]+=' postgres:5432:tcp mariadb:3306:tcp etcd:2379:grpc etcd-tcp:2381:tcp tls:8443:tcp dns:53:tcp'
 fi
 
 # The remedies of workloads.yaml.
-exclusions=(--exclude-inbound-ports 82,7002,9100 --exclude-outbound-ports 5433,9100 --exclude-outbound-networks "$EXCLUDED")
+exclusions=(--exclude-inbound-ports 82,7002,9100 --exclude-outbound-ports 5433,9100 --exclude-outbound-networks "$EXCLUDED,127.0.0.56")
 
 higuma() {
     HOME=$PWD XDG_CONFIG_HOME=$PWD "$HIGUMA" "$@"
@@ -52,9 +52,9 @@ set_up_outside() {
 
 set_up_client() {
     ip address add "$SECONDARY" dev lo
-    echo 'nameserver 127.0.0.53' >/etc/resolv.conf
+    printf 'nameserver %s\n' 127.0.0.{53,55,56} >/etc/resolv.conf
     background serve_dns --listen-address=127.0.0.53 --server="$OUTSIDE"
-    background serve_dns --listen-address=127.0.0.54 --address=/own.test/192.0.2.54
+    background serve_dns --listen-address=127.0.0.{54,55,56} --address=/own.test/192.0.2.54
     background serve_http
     await lookup web.corp.test
     await lookup @127.0.0.54 own.test
@@ -65,6 +65,14 @@ table inet firewall {
         type filter hook input priority filter; policy drop;
         iif lo accept
         ct state established,related accept
+    }
+    chain untracked_input {
+        type filter hook prerouting priority raw;
+        iif lo notrack
+    }
+    chain untracked_output {
+        type filter hook output priority raw;
+        oif lo notrack
     }
     chain output {
         type filter hook output priority filter; policy drop;
@@ -89,6 +97,8 @@ set_up_server() {
 :INPUT DROP
 -A INPUT -i lo -j ACCEPT
 -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
+-A INPUT -p tcp --dport 8091 -m conntrack --ctstate UNTRACKED -j ACCEPT
+-A INPUT -p tcp --dport 8091 -j REJECT --reject-with tcp-reset
 -A INPUT -p tcp --dport 8085 -j REJECT --reject-with tcp-reset
 -A INPUT -p tcp -m multiport --dports 53,2379,2381,3306,5432,6379,7000,7002,8080:8090,8443,9100 -j ACCEPT
 -A INPUT -p udp -m multiport --dports 53,7001 -j ACCEPT
@@ -97,8 +107,8 @@ COMMIT
 -A PREROUTING -p tcp -m multiport --dports 81,82 -j REDIRECT --to-ports 8080
 COMMIT
 *raw
--A PREROUTING -p tcp --dport 8081 -j NOTRACK
--A OUTPUT -p tcp --sport 8081 -j NOTRACK
+-A PREROUTING -p tcp -m multiport --dports 8081,8091 -j NOTRACK
+-A OUTPUT -p tcp -m multiport --sports 8081,8091 -j NOTRACK
 COMMIT
 END
     nft -f - <<END

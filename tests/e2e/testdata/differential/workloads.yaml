@@ -210,12 +210,6 @@
   call: http $SERVER:8087 2>/dev/null; echo exit $?
   expect: exit 7
 
-- name: untracked-inbound
-  only: vm
-  sample: true
-  call: http raw.$DOMAIN:8081
-  expect: hello
-
 - name: docker-firewall-blocks-published-port
   only: vm
   from: outside
@@ -410,6 +404,30 @@
     remedy: Call `SERVICE.mesh`.
     remedied: http web.$DOMAIN:8080
 
+- name: untracked-inbound
+  only: vm
+  sample: true
+  call: or_failed http untracked.$DOMAIN:8091
+  expect: hello
+  difference:
+    description: >-
+      Connections to an inbound are tracked despite `notrack` rules, so a firewall that accepts them only as untracked, or only
+      through a SYN proxy, blocks them.
+    output: failed
+    remedy: Also accept the port's new and established connections.
+    remedied: http raw.$DOMAIN:8081
+
+- name: query-to-second-resolver
+  only: vm
+  sample: true
+  call: lookup @127.0.0.55 own.test
+  expect: 192.0.2.54
+  difference:
+    description: A query to any server in `/etc/resolv.conf` goes to the first that responds, even if the client addresses another. Zone transfers from them fail.
+    output: ''
+    remedy: List that server in `--exclude-outbound-networks`.
+    remedied: lookup @127.0.0.56 own.test
+
 - name: firewall-rule-for-user
   only: vm
   sample: true
@@ -429,7 +447,7 @@
   call: keeps_address 8080
   expect: '1'
   difference:
-    description: It also uses the host's default source address, even if the application has bound another.
+    description: It also uses the host's default source address and any port, even if the application has bound others, as NFS does. A socket that is bound to an interface cannot connect.
     output: '0'
     remedy: Exclude the destination, with `--exclude-outbound-ports` or `--exclude-outbound-networks`.
     remedied: keeps_address 9100

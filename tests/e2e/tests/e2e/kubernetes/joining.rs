@@ -18,6 +18,7 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     let clients = Clients::deploy(cluster).await?;
     follow_guide(&Namespace::create(cluster, "store").await?, &clients).await?;
     check_mixed_service(&Namespace::create(cluster, "mixed").await?, &clients).await?;
+    check_edited_service(&Namespace::create(cluster, "edited").await?, &clients).await?;
     cluster.run("kubectl delete namespace clients --wait=false").await?;
     Ok(())
 }
@@ -37,6 +38,8 @@ pub(super) async fn check_all_modes(cluster: &Cluster) -> Result<()> {
         let name = mode.to_lowercase();
         let mixed = Namespace::create(cluster, &format!("mixed-{name}")).await?;
         check_mixed_service(&mixed, &clients).await.context(mode)?;
+        let edited = Namespace::create(cluster, &format!("edited-{name}")).await?;
+        check_edited_service(&edited, &clients).await.context(mode)?;
         follow_guide(&Namespace::create(cluster, &name).await?, &clients).await.context(mode)?;
     }
     Ok(())
@@ -284,6 +287,50 @@ async fn check_mixed_service(namespace: &Namespace<'_>, clients: &Clients) -> Re
     wait_for_responders(&endpoint, &[UNMESHED]).await?;
     let response = connection.get("/").await?.ok()?;
     ensure!(!response.headers.contains_key("connection"), "draining: {response:?}");
+    namespace.delete().await
+}
+
+/// Switches a TCP Service to other meshed pods, and then to another of their ports.
+async fn check_edited_service(namespace: &Namespace<'_>, clients: &Clients) -> Result<()> {
+    let cluster = namespace.cluster;
+    let name = &namespace.name;
+    namespace.kubectl(&format!("label namespace {name} kuma.io/sidecar-injection=enabled")).await?;
+    let allow = json!({"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}});
+    apply(cluster, name, "MeshTrafficPermission", json!({"from": [allow]})).await?;
+
+    let mut green = demo_pod(cluster, "green");
+    let script = "exec higuma demo-app --bind 0.0.0.0:9090 --service a --version a --zone a --instance other-port";
+    let mut second = green["spec"]["containers"][0].clone();
+    second["name"] = "second".into();
+    second["command"] = json!(["sh", "-c"]);
+    second["args"] = json!([script]);
+    second["ports"] = json!([{"name": "other", "containerPort": 9090}]);
+    second["readinessProbe"]["httpGet"]["port"] = "other".into();
+    green["spec"]["containers"].as_array_mut().context("no containers")?.push(second);
+
+    let mut active = service("active");
+    active["spec"] =
+        json!({"selector": {"app": "blue"}, "ports": [{"port": TCP_PORT, "targetPort": 8080}]});
+    let blue = demo_pod(cluster, "blue");
+    let services = [active];
+    tokio::try_join!(cluster.deploy(name, &blue, &services), cluster.deploy(name, &green, &[]))?;
+
+    let endpoint = clients.meshed.endpoint((namespace.cluster_ip("active").await?, TCP_PORT));
+    eventually("the Service responds", || async { endpoint.get("/").await?.ok() }).await?;
+    let open = Load::start_at("open", &endpoint);
+    open.wait_for("open", "blue-pod", 10).await?;
+
+    let to_green = json!({"selector": {"app": "green"}});
+    let to_other_port = json!({"ports": [{"port": TCP_PORT, "targetPort": 9090}]});
+    for (spec, instance) in [(to_green, "green-pod"), (to_other_port, "other-port")] {
+        let patch = json!({"spec": spec});
+        namespace.kubectl(&format!("patch service active --type merge -p '{patch}'")).await?;
+        open.wait_for("open", instance, 100).await?;
+    }
+
+    // Only the connection from before the switch still reaches this pod.
+    open.wait_for("open", "blue-pod", 10).await?;
+    open.finish().await?;
     namespace.delete().await
 }
 

@@ -1,8 +1,11 @@
 //! `higuma install transparent-proxy` on a host without a proxy, where redirected connections fail.
 
+use std::net::Ipv4Addr;
+
 use higuma_e2e::*;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use super::instance;
 use crate::support::wait_eq;
 
 const INSTALL: &str = "install transparent-proxy --proxy-user 5678";
@@ -116,13 +119,13 @@ async fn excluded_and_open_connections_bypass_the_proxy() -> Result<()> {
 /// Sends a bare ACK that the kernel drops without a reset, then connects from the same port.
 const STRAY_ACK: &str = r#"
 import socket, struct, sys
-source, target = sys.argv[1:]
-segment = struct.pack("!HHIIBBHHH", 40000, 80, 1, 1, 10 << 4, 0x10, 1000, 0, 0) + b"\1\1\x13\x12" + b"x" * 16
+source, target, port = sys.argv[1], sys.argv[2], int(sys.argv[3])
+segment = struct.pack("!HHIIBBHHH", 40000, port, 1, 1, 10 << 4, 0x10, 1000, 0, 0) + b"\1\1\x13\x12" + b"x" * 16
 pseudo = socket.inet_aton(source) + socket.inet_aton(target) + struct.pack("!HH", 6, len(segment))
 checksum = 0xFFFF - sum(struct.unpack("!26H", pseudo + segment)) % 0xFFFF
 raw = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_TCP)
 raw.sendto(segment[:16] + struct.pack("!H", checksum) + segment[18:], (target, 0))
-socket.create_connection((target, 80), timeout=2, source_address=(source, 40000))
+socket.create_connection((target, port), timeout=2, source_address=(source, 40000))
 "#;
 
 #[tokio::test]
@@ -132,7 +135,7 @@ async fn redirection_cannot_be_bypassed_or_intercepted() -> Result<()> {
     lab.cli_on("vm", INSTALL).ok().await?;
     let _application = lab.endpoint("vm", "vm", 80)?.listen()?;
     let (peer, vm) = (lab.address("peer")?.to_string(), lab.address("vm")?.to_string());
-    let attack = lab.exec("peer", "python3").args(["-c", STRAY_ACK, &peer, &vm]);
+    let attack = lab.exec("peer", "python3").args(["-c", STRAY_ACK, &peer, &vm, "80"]);
     attack.exits(1).await?.assert_stderr("timed out");
 
     let _impostor = lab.local("vm", 15_001)?.listen()?;
@@ -144,7 +147,7 @@ async fn redirection_cannot_be_bypassed_or_intercepted() -> Result<()> {
 
 #[tokio::test]
 async fn forwarded_port_bypasses_the_proxy_only_if_excluded() -> Result<()> {
-    require!(Namespaces, Binary("nft"));
+    require!(Namespaces, Binary("nft"), Binary("python3"));
     let lab = hosts().await?;
     for _ in 0..2 {
         let output = lab.cli_on("vm", INSTALL).ok().await?;
@@ -162,6 +165,9 @@ async fn forwarded_port_bypasses_the_proxy_only_if_excluded() -> Result<()> {
     lab.exec("vm", "sh").args(["-ec", &publish]).ok().await?;
     let published = lab.endpoint("peer", "vm", 8080)?;
     ensure!(published.connect().await.is_err(), "the connection bypassed the proxy");
+    let (peer, vm) = (lab.address("peer")?.to_string(), lab.address("vm")?.to_string());
+    let attack = lab.exec("peer", "python3").args(["-c", STRAY_ACK, &peer, &vm, "8080"]);
+    attack.exits(1).await?.assert_stderr("timed out");
 
     let install = lab.cli_on("vm", &format!("{INSTALL} --exclude-inbound-ports 8080"));
     install.ok().await?.assert_stderr("forwards ports");
@@ -204,9 +210,27 @@ async fn forwarded_ports_follow_the_mtls_mode() -> Result<()> {
     };
     wait_eq("the responders", "vm container none vm".to_owned(), responders).await?;
 
-    let strict_inbound = json!({"type": "MeshTLS", "name": "a", "spec": {"rules": [{"default": {"mode": "Strict"}}]}});
-    lab.apply(&strict_inbound.to_string()).await?;
-    wait_eq("the responders", "none container none none".to_owned(), responders).await?;
+    // A neighbor can address the host's loopback interface.
+    let _private = lab.network("vm")?.endpoint(([127, 0, 0, 9], 7000)).listen()?;
+    let route = format!(
+        "echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet
+         ip route add 127.0.0.9 via {vm} table local"
+    );
+    lab.exec("peer", "sh").args(["-ec", &route]).ok().await?;
+    let call = curl(&lab, "peer", "127.0.0.9:7000").args(["--connect-timeout", "2", "--verbose"]);
+    let output = call.args(["--max-time", "3"]).run().await?;
+    ensure!(output.stderr.contains("Trying") && !output.stderr.contains("> GET"), "{output}");
+
+    let other_address = Ipv4Addr::from_bits(vm.to_bits() | 200);
+    let forward = format!("ip address add {other_address} dev eth0");
+    lab.exec("vm", "sh").args(["-ec", &forward]).ok().await?;
+    assert_eq!(instance(&lab, "peer", &format!("{other_address}:8080")).await?, "container");
+
+    let spec = json!({"rules": [{"default": {"mode": "Strict"}}]});
+    lab.apply(&json!({"type": "MeshTLS", "name": "a", "spec": spec}).to_string()).await?;
+    assert_eq!(responders().await?, "none none none none");
+    lab.cli("delete meshtls a --yes").ok().await?;
+    wait_eq("the responders", "vm container none vm".to_owned(), responders).await?;
 
     lab.apply(&mesh_with_mode("STRICT")).await?;
     assert_eq!(responders().await?, "none none none none");

@@ -50,7 +50,7 @@ async fn only_declared_destinations_leave_the_mesh() -> Result<()> {
 #[tokio::test]
 async fn other_ports_of_an_external_service_follow_the_passthrough_settings() -> Result<()> {
     require!(Namespaces, Binary("curl"), Binary("dig"), Binary("dnsmasq"));
-    let reachable = json!({"reachableServices": ["allowed"]});
+    let reachable = json!({"reachableServices": ["allowed", "second"]});
     let topology = Topology::new()
         .zone("east", 1)
         .workload("east", Workload::new("web").transparent_with(reachable));
@@ -96,6 +96,17 @@ async fn other_ports_of_an_external_service_follow_the_passthrough_settings() ->
         assert_eq!(instance(&lab, "web", "a.example.test.:7002").await?, "7002");
         assert_refused(&lab, "web", "a.example.test:7003").await?;
     }
+
+    let matches = json!([{"type": "Domain", "value": "*.example.test", "protocol": "tls"}]);
+    let spec = json!({"default": {"appendMatch": matches}});
+    lab.apply(&json!({"type": "MeshPassthrough", "name": "a", "spec": spec}).to_string()).await?;
+    assert_refused(&lab, "web", "a.example.test:7002").await?;
+
+    let networking = json!({"address": "a.example.test:7003"});
+    let tags = json!({"kuma.io/service": "second"});
+    let second = json!({"type": "ExternalService", "name": "second", "networking": networking, "tags": tags});
+    lab.apply(&second.to_string()).await?;
+    assert_eq!(instance(&lab, "web", "a.example.test:7003").await?, "7003");
     lab.finish()
 }
 

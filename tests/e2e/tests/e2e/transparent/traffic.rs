@@ -122,7 +122,7 @@ async fn other_connections_pass_through_or_are_refused() -> Result<()> {
     for (url, _) in &plaintext {
         assert_refused(&lab, "solo", url).await?;
     }
-    lab.wait_for_log("api-dp", "9090 was refused: the mesh requires mTLS").await?;
+    lab.wait_for_log("api-dp", "9090 was refused: mTLS is strict").await?;
 
     lab.apply(&format!(
         "{MTLS_MESH}    mode: PERMISSIVE\nnetworking: {{outbound: {{passthrough: false}}}}"
