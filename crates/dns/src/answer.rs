@@ -19,9 +19,9 @@ pub struct Query<'a> {
 pub enum QueryType {
     /// IPv4 addresses. Also used for `ANY`.
     A,
-    /// IPv6 addresses.
+    /// IPv6 addresses, and the other records that could lead a client to an address: `CNAME`, `HTTPS` and `SVCB`.
     Aaaa,
-    /// Any other type. `.mesh` names have no such records.
+    /// Any other type. `.mesh` names have no such records, and those of other names are in their own domain.
     Other,
 }
 
@@ -51,7 +51,8 @@ pub enum Answer {
 /// ```
 pub fn answer(names: &NameTable, query: &Query<'_>) -> Answer {
     let name = query.name.strip_suffix('.').unwrap_or(query.name).to_ascii_lowercase();
-    if !is_mesh_name(&name) && names.address(&name).is_none() {
+    let is_known = query.query_type != QueryType::Other && names.address(&name).is_some();
+    if !is_mesh_name(&name) && !is_known {
         return Answer::Forward;
     }
     if names.is_unloaded() {

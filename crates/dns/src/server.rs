@@ -183,7 +183,9 @@ impl NameServer {
 pub(crate) fn lookup(names: &NameTable, question: &Question) -> Answer {
     let query_type = match question.query_type() {
         RecordType::A | RecordType::ANY => QueryType::A,
-        RecordType::AAAA => QueryType::Aaaa,
+        RecordType::AAAA | RecordType::CNAME | RecordType::HTTPS | RecordType::SVCB => {
+            QueryType::Aaaa
+        }
         _ => QueryType::Other,
     };
     // `Display` would decode `xn--` labels to Unicode.

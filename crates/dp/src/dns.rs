@@ -20,6 +20,16 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the host's resolver settings.
 pub(crate) fn resolver() -> Resolver {
+    let mut resolver = configured_resolver();
+    // Without any, resolvers use the local host.
+    if resolver.servers.is_empty() {
+        resolver.servers.push(SocketAddr::from((Ipv4Addr::LOCALHOST, DNS_PORT)));
+    }
+    resolver
+}
+
+/// Like [`resolver`], but without a default server. At boot, the file may not be written yet.
+pub(crate) fn configured_resolver() -> Resolver {
     let text = higuma_files::read_text(Path::new(RESOLV_CONF), MAX_RESOLV_CONF_BYTES);
     parse_resolver(&text.unwrap_or_default())
 }
@@ -30,9 +40,7 @@ fn parse_resolver(text: &str) -> Resolver {
         lines.filter_map(move |mut words| keys.contains(&words.next()?).then_some(words))
     };
     let servers = values(&["nameserver"]).filter_map(|mut words| parse_server(words.next()?));
-    let mut servers: Vec<_> = servers.take(MAX_SERVERS).collect();
-    // Without any, resolvers use the local host.
-    servers.extend(servers.is_empty().then_some(SocketAddr::from((Ipv4Addr::LOCALHOST, DNS_PORT))));
+    let servers = servers.take(MAX_SERVERS).collect();
     let search = values(&["search", "domain"]).next_back().into_iter().flatten();
     let search = search.map(|domain| domain.trim_matches('.').to_ascii_lowercase());
 
@@ -154,6 +162,6 @@ mod tests {
         let Resolver { servers, search, .. } = parse_resolver(text);
         assert_eq!(format!("{servers:?}"), "[[fe80::1%1]:53, 10.0.0.1:53]");
         assert_eq!(search, ["a.test", "b.test"]);
-        assert_eq!(format!("{:?}", parse_resolver("").servers), "[127.0.0.1:53]");
+        assert_eq!(parse_resolver("").servers, []);
     }
 }

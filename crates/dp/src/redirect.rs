@@ -31,7 +31,7 @@ use crate::outbounds::{Change, RouteType, route};
 use args::PortRange;
 pub use args::{InstallArgs, UninstallArgs};
 pub(crate) use inbounds::Inbounds;
-use rules::{ACTIVE_PROBE_PORT, DnsCapture, Exclusions, INSTALLED_PROBE_PORT, Rules};
+use rules::{ACTIVE_PROBE_PORT, DnsCapture, Exclusions, INSTALLED_PROBE_PORT, Platform, Rules};
 pub(crate) use stage::Stage;
 
 /// The packaged unit that installs the rules at boot, and the file with its flags.
@@ -75,12 +75,13 @@ impl InstallArgs {
         let ports = self.exclude_inbound_ports.iter().copied();
         let users = self.exclude_users.iter().map(|user| host::uid(user));
         Ok(Rules {
+            platform: if self.await_sidecar { Platform::Pod } else { Platform::Host },
             proxy_uid,
             redirects_inbound: !self.no_inbound,
             inbound_port: inbound,
             outbound_port: outbound,
             dns_port: self.dns_port,
-            dns: match dns::resolver().servers.iter().any(is_local) {
+            dns: match dns::configured_resolver().servers.iter().any(is_local) {
                 _ if self.no_dns => DnsCapture::None,
                 true => DnsCapture::Local,
                 false => DnsCapture::All,
@@ -165,11 +166,17 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     }
     let full_script = format!("{script}{}", rules.firewall_script());
     if args.dry_run {
-        return Ok(Outcome { output: full_script.trim_end().to_owned(), notes });
+        let refusal = if args.standby { String::new() } else { rules.refusal_script() };
+        let output = format!("{full_script}{refusal}").trim_end().to_owned();
+        return Ok(Outcome { output, notes });
     }
 
     host::check_privileges()?;
     host::check_no_kuma_rules()?;
+    if args.standby && host::redirects_traffic() {
+        let output = "transparent proxy is already installed, so nothing was changed".to_owned();
+        return Ok(Outcome { output, notes });
+    }
     if rules.redirects_inbound && host::forwards_ports()? {
         notes.push(
             "warning: this host forwards ports. Those that are inbounds will go to the proxy, so the \
@@ -232,6 +239,8 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         ));
         return Ok(Outcome { output: "transparent proxy on standby".to_owned(), notes });
     }
+    // A kernel without the module nft_socket keeps the rules that it has.
+    drop(host::nft(&["-f", "-"], &rules.refusal_script()));
     if !args.no_persist && has_unit() {
         persist(&args.environment(&rules))
             .context("the rules are installed only until a reboot")?;

@@ -75,6 +75,8 @@ pub struct PodProxy {
     /// Whether the pod keeps an inbound ready until its replacement is published, or a new one unpublished until its
     /// proxy listens. If so, the resource must be derived again when the store changes, or the proxy acknowledges it.
     pub is_waiting: bool,
+    /// Whether it keeps ports that their Services no longer use, until it has [settled](Progress::Settled).
+    pub has_former_ports: bool,
 }
 
 /// How far the last change of a pod's proxy has come.
@@ -83,6 +85,8 @@ pub enum Progress {
     /// The proxy has yet to acknowledge its stored Dataplane.
     Stored,
     Acknowledged,
+    /// It has also not changed for a long time.
+    Settled,
     /// The change has taken too long, so the pod [waits](PodProxy::is_waiting) no longer.
     Overdue,
 }
@@ -215,6 +219,7 @@ impl Cluster {
             progress,
             problems: Vec::new(),
             is_waiting: false,
+            has_former_ports: false,
         };
         let mut networking = match key.kind() {
             Kind::Dataplane => builder.sidecar(),
@@ -229,8 +234,8 @@ impl Cluster {
             labels: builder.labels(),
             spec: [("networking".to_owned(), networking)].into_iter().collect(),
         };
-        let Builder { problems, is_waiting, .. } = builder;
-        Ok(PodProxy { document, problems, is_waiting })
+        let Builder { problems, is_waiting, has_former_ports, .. } = builder;
+        Ok(PodProxy { document, problems, is_waiting, has_former_ports })
     }
 
     /// Returns whether a service tag is derived from a namespace, or allowed to it.
@@ -334,7 +339,7 @@ fn stored_proxy(stored: &Resource) -> Option<PodProxy> {
     let mut document = Document::parse(render(stored)).ok()?;
     document.labels.remove(labels::SILENT);
     document.spec.remove("availableServices");
-    Some(PodProxy { document, problems: Vec::new(), is_waiting: false })
+    Some(PodProxy { document, problems: Vec::new(), is_waiting: false, has_former_ports: false })
 }
 
 struct Builder<'a> {
@@ -346,6 +351,7 @@ struct Builder<'a> {
     progress: Progress,
     problems: Vec<String>,
     is_waiting: bool,
+    has_former_ports: bool,
 }
 
 /// A port of a Service that leads to the pod.
@@ -354,6 +360,14 @@ struct Exposed {
     protocol: &'static str,
     tags: Tags,
     state: PortState,
+}
+
+impl Exposed {
+    fn position_in(&self, inbounds: &[Inbound]) -> Option<usize> {
+        inbounds.iter().position(|inbound| {
+            inbound.port == self.port && have_same_service_port(&inbound.tags, &self.tags)
+        })
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -527,7 +541,7 @@ impl Builder<'_> {
 
                 // Without this tag, a pod that has left by its own labels keeps no former port after the wait.
                 let is_unchanged = |inbound: &Inbound| {
-                    have_same_service_port(&inbound.tags, &tags) && self.has_pod_labels(inbound)
+                    have_same_service_port(&inbound.tags, &tags) && self.has_same_labels()
                 };
                 if has_selector && !is_selected && !stored.iter().any(is_unchanged) {
                     tags.remove(SERVICE_PORT_TAG);
@@ -560,7 +574,12 @@ impl Builder<'_> {
 
         let former = stored.iter().filter_map(|inbound| self.former_port(inbound, &exposed));
         let former = Vec::from_iter(former.take(Inbound::MAX_PER_PROXY - exposed.len()));
+        self.has_former_ports = !former.is_empty();
+        self.is_waiting |= former.iter().any(|old| exposed.iter().any(|it| it.port == old.port));
         exposed.extend(former);
+
+        // Access logs and traces name the first inbound of a port, so another one could replace its listener.
+        exposed.sort_by_key(|own| own.position_in(&stored).unwrap_or(stored.len()));
         exposed
     }
 
@@ -569,11 +588,11 @@ impl Builder<'_> {
         dataplane.map(|dataplane| dataplane.networking.inbound).unwrap_or_default()
     }
 
-    /// Returns whether a stored inbound has the pod's current labels.
-    fn has_pod_labels(&self, inbound: &Inbound) -> bool {
-        let is_label = |(key, _): &(&String, &String)| !is_reserved(key);
-        let current = self.pod.tags(&self.identity.namespace);
-        inbound.tags.iter().filter(is_label).eq(current.iter().filter(is_label))
+    /// Returns whether the stored Dataplane has the pod's current labels.
+    fn has_same_labels(&self) -> bool {
+        let is_own = |(key, _): &(&String, &String)| !is_reserved(key);
+        let stored = self.stored.iter().flat_map(|stored| &stored.labels);
+        stored.filter(is_own).eq(self.pod.labels.iter().filter(is_own))
     }
 
     /// Returns whether a port is new to a running proxy, which needs its listener and its certificate before any caller.
@@ -583,11 +602,8 @@ impl Builder<'_> {
             return false;
         }
 
-        let is_own = |inbound: &&Inbound| {
-            inbound.port == own.port && have_same_service_port(&inbound.tags, &own.tags)
-        };
-        match stored.iter().find(is_own) {
-            Some(inbound) => inbound.is_unused() && self.progress == Progress::Stored,
+        match own.position_in(stored) {
+            Some(index) => stored[index].is_unused() && self.progress == Progress::Stored,
             None => true,
         }
     }
@@ -601,12 +617,14 @@ impl Builder<'_> {
         let number = inbound.tags.get(SERVICE_PORT_TAG)?.parse().ok()?;
         let of = service.ports.iter().find(|of| of.port == number)?;
         let (tag, _) = self.cluster.service_tag((namespace, name), service, number);
-        if tag != inbound.service() || !self.has_pod_labels(inbound) {
+        let has_expired = inbound.is_unused() && self.progress == Progress::Settled;
+        if has_expired || tag != inbound.service() || !self.has_same_labels() {
             return None;
         }
 
-        // It would share the listener of the port, and could change its protocol.
-        if exposed.iter().any(|it| it.port == inbound.port && it.protocol != of.protocol) {
+        // Another Service keeps the listener. This one's policies would apply to it, so it stays only for late callers.
+        let is_shared = exposed.iter().any(|it| it.port == inbound.port);
+        if is_shared && inbound.is_unused() && self.progress != Progress::Stored {
             return None;
         }
 

@@ -32,9 +32,15 @@ use crate::zone::Zone;
 
 /// Interval between searches for the proxies of deleted pods.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
-/// The longest time that a pod stays ready for lack of a replacement, or unpublished for lack of a listener. Shorter
-/// than the time for which `POST /drained` waits.
+/// The longest time that a pod stays ready for lack of a replacement. Shorter than the time for which `POST /drained`
+/// waits.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(4);
+/// The longest time that a pod's new port waits for an acknowledgment. The pod that it replaces must wait longer.
+const ACK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a pod keeps a port that its Service no longer uses, and so its connections, identity and permissions.
+const FORMER_PORT_LIFETIME: Duration = Duration::from_secs(3600);
+/// Interval between searches for such ports.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval between attempts to admit the changes of pods that were rejected, or whose namespace is full.
 const ADMISSION_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between checks of whether changed pods are stored and acknowledged. Each acknowledgment is too often.
@@ -122,6 +128,7 @@ async fn follow_pods(
     let mut next_retry = Instant::now();
     let mut changes = PodChanges::new(zone.acks.clone());
     let mut next_poll = Instant::now();
+    let mut next_expiry = Instant::now() + EXPIRY_INTERVAL;
 
     loop {
         // The cluster must be at least as new as this.
@@ -141,7 +148,7 @@ async fn follow_pods(
         for (key, wait) in &waiting {
             let has_acknowledged = now >= next_poll
                 && wait.progress == Progress::Stored
-                && progress_of(zone, key) == Progress::Acknowledged;
+                && progress_before(wait.deadline, now, zone, key) != Progress::Stored;
             if has_new_snapshot
                 || has_acknowledged
                 || (previous_time..=now).contains(&wait.deadline)
@@ -152,6 +159,10 @@ async fn follow_pods(
         if now >= next_retry {
             keys.append(&mut not_admitted);
             next_retry = now + ADMISSION_RETRY_INTERVAL;
+        }
+        if now >= next_expiry {
+            keys.extend(with_expired_ports(zone, &table));
+            next_expiry = now + EXPIRY_INTERVAL;
         }
         if now >= next_poll {
             keys.extend(changes.poll(&zone.store.snapshot()));
@@ -168,8 +179,7 @@ async fn follow_pods(
             for key in queue.next_round() {
                 let deadline =
                     waiting.remove(&key).map_or(now + WAIT_TIMEOUT, |wait| wait.deadline);
-                let progress =
-                    if now < deadline { progress_of(zone, &key) } else { Progress::Overdue };
+                let progress = progress_before(deadline, now, zone, &key);
                 let snapshot = zone.store.snapshot();
                 let state = table
                     .get(&key)
@@ -206,6 +216,7 @@ async fn follow_pods(
             Ok(()) = snapshots.changed(), if !waiting.is_empty() => snapshots.mark_changed(),
             () = tokio::task::yield_now(), if !queue.is_empty() => {}
             () = sleep_until(next.unwrap_or(now)), if next.is_some() => {}
+            () = sleep_until(next_expiry) => {}
             () = sleep_until(next_retry), if !not_admitted.is_empty() => {}
         }
     }
@@ -218,13 +229,41 @@ struct Wait {
     progress: Progress,
 }
 
-fn progress_of(zone: &Zone, key: &Key) -> Progress {
-    let stored_at = zone.store.snapshot().get(key).map(|stored| stored.modified_at);
-    let acknowledged = zone.acks.proxies().acknowledged(key);
-    match stored_at.zip(acknowledged) {
-        Some((stored_at, applied)) if applied.local >= stored_at => Progress::Acknowledged,
-        _ => Progress::Stored,
+/// Returns the progress of a pod that stops waiting at `deadline`.
+fn progress_before(deadline: Instant, now: Instant, zone: &Zone, key: &Key) -> Progress {
+    if now >= deadline {
+        return Progress::Overdue;
     }
+
+    let waited = WAIT_TIMEOUT.saturating_sub(deadline - now);
+    match progress_of(zone, key) {
+        Progress::Stored if waited >= ACK_TIMEOUT => Progress::Acknowledged,
+        progress => progress,
+    }
+}
+
+fn progress_of(zone: &Zone, key: &Key) -> Progress {
+    let snapshot = zone.store.snapshot();
+    let Some(stored) = snapshot.get(key) else { return Progress::Stored };
+    let acknowledged = zone.acks.proxies().acknowledged(key);
+    if acknowledged.is_none_or(|applied| applied.local < stored.modified_at) {
+        return Progress::Stored;
+    }
+
+    let age_millis = u64::try_from(crate::zone::now().0 - stored.modified.0).unwrap_or_default();
+    if Duration::from_millis(age_millis) < FORMER_PORT_LIFETIME {
+        Progress::Acknowledged
+    } else {
+        Progress::Settled
+    }
+}
+
+fn with_expired_ports(zone: &Zone, table: &ProxyTable) -> Vec<Key> {
+    let has_expired = |key: &&Key| {
+        table.get(key).is_some_and(|proxy| proxy.verified.has_former_ports())
+            && progress_of(zone, key) == Progress::Settled
+    };
+    table.keys().filter(has_expired).cloned().collect()
 }
 
 /// The proxies to derive again. Namespaces take turns, because each decides how often its pods change.

@@ -33,6 +33,8 @@ pub(crate) struct VerifiedProxy {
     problems: Vec<String>,
     /// See [`PodProxy::is_waiting`].
     is_waiting: bool,
+    /// See [`PodProxy::has_former_ports`].
+    has_former_ports: bool,
 }
 
 /// The reason a proxy's document was rejected.
@@ -84,6 +86,7 @@ impl VerifiedProxy {
             uris,
             problems: Vec::new(),
             is_waiting: false,
+            has_former_ports: false,
         }))
     }
 
@@ -98,11 +101,19 @@ impl VerifiedProxy {
             (principal.pod()?, zone.kubernetes.as_ref()?.cluster().borrow().clone());
         let derived = cluster.proxy(pod, principal.key(), &zone.store.snapshot(), progress);
         Some(derived.map_err(VerifyError::Pod).and_then(|proxy| {
-            let PodProxy { document, problems, is_waiting } = proxy;
+            let PodProxy { document, problems, is_waiting, has_former_ports } = proxy;
             let dataplane = canonical(&zone.role, &document).map_err(VerifyError::Invalid)?;
             let (role, uris) = (zone.role.clone(), uris(principal.key(), &dataplane));
             let (principal, document) = (principal.clone(), document.into());
-            Ok(Arc::new(Self { principal, document, role, uris, problems, is_waiting }))
+            Ok(Arc::new(Self {
+                principal,
+                document,
+                role,
+                uris,
+                problems,
+                is_waiting,
+                has_former_ports,
+            }))
         }))
     }
 
@@ -124,6 +135,10 @@ impl VerifiedProxy {
 
     pub(super) fn is_waiting(&self) -> bool {
         self.is_waiting
+    }
+
+    pub(super) fn has_former_ports(&self) -> bool {
+        self.has_former_ports
     }
 
     pub(crate) fn principal(&self) -> &Principal {
@@ -283,6 +298,7 @@ impl VerifiedProxy {
             uris,
             problems: Vec::new(),
             is_waiting: false,
+            has_former_ports: false,
         })
     }
 }

@@ -96,6 +96,12 @@ pub(super) fn proxy_uid() -> Result<u32> {
     uid.and_then(|uid| uid.parse().ok()).context("the rules name no user: omit --wait")
 }
 
+/// Returns whether the rules are installed, and not on standby.
+pub(super) fn redirects_traffic() -> bool {
+    let rules = nft(&["list", "chain", "inet", "higuma", "outbound"], "");
+    rules.is_ok_and(|rules| rules.contains("fib daddr type local return"))
+}
+
 /// Fails if Kuma's rules are installed.
 pub(super) fn check_no_kuma_rules() -> Result<()> {
     let rules = ruleset()?;

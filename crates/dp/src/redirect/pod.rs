@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Stage;
 use super::args::{PortRange, parse_network};
-use super::rules::{DnsCapture, Exclusions, INSTALLED_PROBE_PORT, Rules};
+use super::rules::{DnsCapture, Exclusions, INSTALLED_PROBE_PORT, Platform, Rules};
 use crate::outbounds::{Change, RouteType, route};
 
 /// The user of the injected containers.
@@ -137,6 +137,7 @@ impl PodRules {
             DnsCapture::All
         };
         Ok(Self(Rules {
+            platform: Platform::Pod,
             proxy_uid: PROXY_UID,
             redirects_inbound: !settings.no_inbound,
             inbound_port,

@@ -73,6 +73,13 @@ pub(super) enum DnsCapture {
     All,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Platform {
+    /// It may run other servers, such as the control plane. The agent [announces](Announcement) its inbounds.
+    Host,
+    Pod,
+}
+
 /// The traffic of one direction that bypasses the proxy.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Exclusions {
@@ -82,6 +89,7 @@ pub(super) struct Exclusions {
 
 #[derive(Debug, Clone)]
 pub(super) struct Rules {
+    pub(super) platform: Platform,
     pub(super) proxy_uid: u32,
     pub(super) redirects_inbound: bool,
     pub(super) inbound_port: u16,
@@ -215,6 +223,19 @@ impl Rules {
         ])
     }
 
+    /// Returns an addition to [`script`](Self::script) that leaves an undeclared destination alone unless something
+    /// listens there. Its clients then get a refusal, and can try their next address.
+    pub(super) fn refusal_script(&self) -> String {
+        // This matches any ordinary socket.
+        let redirect = format!("socket transparent 0 {}", self.redirect());
+
+        let mut script = "flush chain inet higuma inbound_last\n".to_owned();
+        for rule in self.for_inbound(&[&redirect]) {
+            script += &format!("add rule inet higuma inbound_last {rule}\n");
+        }
+        script
+    }
+
     /// Overrides the host's `notrack` rules for the proxy's own ports and the VIPs.
     fn track_proxy_chain(&self) -> Vec<String> {
         let Self { inbound_port, outbound_port, dns_port, .. } = self;
@@ -337,9 +358,12 @@ impl Rules {
             let v4 = TransparentProxying::source_for(Ipv4Addr::UNSPECIFIED.into());
             let v6 = TransparentProxying::source_for(Ipv6Addr::UNSPECIFIED.into());
             let ports = set("tcp dport != ", &self.inbound.ports, " ").unwrap_or_default();
-            for addresses in
-                [format!("ip daddr != 127.0.0.0/8 ip saddr != {v4}"), format!("ip6 saddr != {v6}")]
-            {
+            let families =
+                [format!("ip daddr != 127.0.0.0/8 ip saddr != {v4}"), format!("ip6 saddr != {v6}")];
+            for (mut addresses, to_inbound) in families.into_iter().zip(TO_INBOUND) {
+                if self.platform == Platform::Host {
+                    addresses += &format!(" {to_inbound}");
+                }
                 rules.push(format!(
                     "meta skuid {uid} meta l4proto tcp fib daddr type local {addresses} \
                      {ports}redirect to :{port}"

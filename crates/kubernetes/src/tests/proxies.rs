@@ -209,16 +209,47 @@ fn new_port_is_published_once_the_proxy_has_acknowledged_it() {
     let after = with_service(&json!({"ports": [{"port": 80, "targetPort": 9090}]}));
 
     let mut steps = vec![(&before, Progress::Acknowledged), (&after, Progress::Acknowledged)];
-    let waiting = ["9090 api_shop_svc_80 unused", "8080 api_shop_svc_80 ready"];
+    let waiting = ["8080 api_shop_svc_80 ready", "9090 api_shop_svc_80 unused"];
     assert_eq!(inbounds_after(&steps), waiting);
     steps.push((&after, Progress::Stored));
     assert_eq!(inbounds_after(&steps), waiting);
 
-    let moved = ["9090 api_shop_svc_80 ready", "8080 api_shop_svc_80 unused"];
+    let moved = ["8080 api_shop_svc_80 unused", "9090 api_shop_svc_80 ready"];
     for progress in [Progress::Acknowledged, Progress::Overdue] {
         let finished = [&steps[..], &[(&after, progress), (&after, Progress::Stored)]].concat();
         assert_eq!(inbounds_after(&finished), moved);
     }
+}
+
+#[test]
+fn former_port_expires_only_after_it_was_stored_as_such() {
+    let selected = with_service(&json!({}));
+    let deselected = with_service(&json!({"selector": {"app": "green"}}));
+
+    let mut steps = vec![(&selected, Progress::Settled), (&deselected, Progress::Settled)];
+    assert_eq!(inbounds_after(&steps), ["8080 api_shop_svc_80 unused"]);
+    steps.push((&deselected, Progress::Settled));
+    assert_eq!(inbounds_after(&steps), ["49151 api_shop_svc unused"]);
+}
+
+#[test]
+fn shared_port_keeps_its_order_and_soon_loses_a_former_service() {
+    let mut other = service();
+    other["metadata"]["name"] = "all".into();
+    other["spec"]["ports"] = json!([{"port": 80, "targetPort": 8080}]);
+    let mut switched = service();
+    switched["spec"]["selector"] = json!({"app": "green"});
+
+    let alone = with_service(&json!({}));
+    let both = Cluster { services: table(&[service(), other.clone()]), ..alone.clone() };
+    let deselected = Cluster { services: table(&[switched, other]), ..alone.clone() };
+
+    let steps =
+        [&alone, &both, &both, &deselected, &deselected].map(|it| (it, Progress::Acknowledged));
+    let other = "8080 all_shop_svc_80 ready";
+    assert_eq!(inbounds_after(&steps[..3]), ["8080 api_shop_svc_80 ready", other]);
+    assert_eq!(inbounds_after(&steps[..4]), ["8080 api_shop_svc_80 unused", other]);
+    assert_eq!(inbounds_after(&steps), [other]);
 }
 
 #[test]

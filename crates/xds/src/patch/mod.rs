@@ -184,7 +184,10 @@ fn subjects(plan: &ProxyPlan) -> HashMap<(ResourceType, Arc<str>), Subject<'_>> 
             Subject { origin, tags, aliases: Vec::new() },
         );
         if let Handler::Http(http) = &listener.handler {
-            let aliases = vec![format!("{origin}:{}", http.default_host)];
+            let inbound_service =
+                listener.service.as_ref().filter(|_| listener.direction == Direction::Inbound);
+            let service = inbound_service.unwrap_or(&http.default_host);
+            let aliases = vec![format!("{origin}:{service}")];
             all.insert(
                 (ResourceType::Route, http.route.clone()),
                 Subject { origin, tags, aliases },

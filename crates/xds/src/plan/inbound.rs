@@ -1,6 +1,6 @@
 //! Traffic from other proxies to the application.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use higuma_model::spec::{Inbound, METRICS_SERVICE, Networking, TransparentProxying};
@@ -204,8 +204,13 @@ impl Sidecar<'_> {
                 remove_from_requests: PROXY_REQUEST_HEADERS,
                 remove_from_responses: &[UNDELIVERED_HEADER],
             }));
-            let (stat_prefix, default_host) =
-                (cluster.stat_name.as_str().into(), inbound.service.into());
+            let stat_prefix = cluster.stat_name.as_str().into();
+            // The Services of a pod's port come and go, which must not replace its listener.
+            let default_host = if self.mesh.is_pod(&self.proxy.key) {
+                SocketAddr::from(inbound.address).to_string().into()
+            } else {
+                inbound.service.into()
+            };
             let tracing = self.tracing(None).filter(|_| inbound.service != METRICS_SERVICE);
             Handler::Http(HttpPlan {
                 route: name,

@@ -203,6 +203,10 @@ impl MeshWorld {
         self.labels.get(key).map_or_else(|| key.name(), |resource| resource.name_at_owner())
     }
 
+    pub(crate) fn is_pod(&self, key: &Key) -> bool {
+        self.labels.get(key).is_some_and(|resource| resource.labels.contains_key(POD_UID))
+    }
+
     /// Returns whether a proxy belongs to a pod that is not terminating.
     pub(crate) fn is_running_pod(&self, key: &Key) -> bool {
         self.labels.get(key).is_some_and(|resource| {

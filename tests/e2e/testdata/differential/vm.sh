@@ -10,14 +10,14 @@ declare -A inbounds=(
     [client]='client:8080:http'
     [member]='pool:8084:tcp'
     [docker]='published:8080:http container:8081:http:"serviceAddress":"172.30.0.2"'
-    [server]='web:8080:http raw:8081:tcp h2:8082:http2 pool:8084:tcp redis:6379:tcp websocket:8090:http checksum:7000:tcp untracked:8091:tcp'
+    [server]='web:8080:http raw:8081:tcp h2:8082:http2 pool:8084:tcp redis:6379:tcp websocket:8090:http checksum:7000:tcp untracked:8091:tcp stopped:8092:http'
 )
 if has_all_rows; then
     inbounds[server]+=' postgres:5432:tcp mariadb:3306:tcp etcd:2379:grpc etcd-tcp:2381:tcp tls:8443:tcp dns:53:tcp'
 fi
 
 # The remedies of workloads.yaml.
-exclusions=(--exclude-inbound-ports 82,7002,9100 --exclude-outbound-ports 5433,9100 --exclude-outbound-networks "$EXCLUDED,127.0.0.56")
+exclusions=(--exclude-inbound-ports 82,7002,8093,9100 --exclude-outbound-ports 5433,9100 --exclude-outbound-networks "$EXCLUDED,127.0.0.56")
 
 higuma() {
     HOME=$PWD XDG_CONFIG_HOME=$PWD "$HIGUMA" "$@"
@@ -46,6 +46,8 @@ set_up_outside() {
     background serve_dns --local=/test/ --server=/slow.test/127.0.0.1#5353 --address="/corp.test/$SERVER" \
         --address="/published.corp.test/container.corp.test/$DOCKER"
     start_outside
+    # The ports on which only this host runs the application.
+    iptables -t nat -A OUTPUT -d "$OUTSIDE" -p tcp --dport 8092:8093 -j DNAT --to-destination :8080
     await is_listening 53
     apply_mesh PERMISSIVE
 }
@@ -100,7 +102,7 @@ set_up_server() {
 -A INPUT -p tcp --dport 8091 -m conntrack --ctstate UNTRACKED -j ACCEPT
 -A INPUT -p tcp --dport 8091 -j REJECT --reject-with tcp-reset
 -A INPUT -p tcp --dport 8085 -j REJECT --reject-with tcp-reset
--A INPUT -p tcp -m multiport --dports 53,2379,2381,3306,5432,6379,7000,7002,8080:8090,8443,9100 -j ACCEPT
+-A INPUT -p tcp -m multiport --dports 53,2379,2381,3306,5432,6379,7000,7002,8080:8093,8443,9100 -j ACCEPT
 -A INPUT -p udp -m multiport --dports 53,7001 -j ACCEPT
 COMMIT
 *nat

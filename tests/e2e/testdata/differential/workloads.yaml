@@ -330,6 +330,20 @@
       Exclude those addresses, with `--exclude-outbound-networks` or the annotation `traffic.kuma.io/exclude-outbound-ips`.
     remedied: http --resolve both:8080:$EXCLUDED,$OUTSIDE both:8080
 
+- name: fallback-from-stopped-application
+  only: vm
+  sample: true
+  from: outside
+  call: or_failed http --fail --resolve both:8092:$SERVER,$OUTSIDE both:8092
+  expect: hello
+  difference:
+    description: >-
+      Nor does a caller without a proxy, such as a load balancer, get a refusal from an inbound whose application has stopped.
+      It gets the status 503, or its connection is closed.
+    output: failed
+    remedy: Have it retry those or check health over HTTP, or give it a port that `--exclude-inbound-ports` lists.
+    remedied: http --fail --resolve both:8093:$SERVER,$OUTSIDE both:8093
+
 - name: client-address
   sample: true
   call: http web.$DOMAIN:8080/client | cut -d . -f 1

@@ -1033,7 +1033,8 @@ async fn ingress_buffers_little_for_a_server_that_does_not_read() -> Result<()> 
 
         let name = "cluster.default_silent.upstream_cx_tx_bytes_buffered";
         let buffered = lab.envoy_stats("ingress-east", name).await?[name];
-        ensure!(buffered >= 32 << 10);
+        // Envoy stops reading at 32 KiB, and resumes only below half of that.
+        ensure!(buffered >= 16 << 10);
         Ok(buffered)
     })
     .await?;

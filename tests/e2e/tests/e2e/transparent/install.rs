@@ -41,6 +41,10 @@ async fn install_is_atomic_and_reversible() -> Result<()> {
 
     lab.cli_on("vm", INSTALL).ok().await?;
     let installed = state(&lab).await?;
+    lab.cli_on("vm", &format!("{INSTALL} --standby"))
+        .ok()
+        .await?
+        .assert_stdout("nothing was changed");
     let save_and_restore = "nft list ruleset >saved.nft && nft flush ruleset && nft -f saved.nft";
     lab.exec("vm", "sh").args(["-c", save_and_restore]).ok().await?;
     assert_eq!(state(&lab).await?, installed);
@@ -210,6 +214,9 @@ async fn forwarded_ports_follow_the_mtls_mode() -> Result<()> {
     };
     wait_eq("the responders", "vm container none vm".to_owned(), responders).await?;
 
+    let unused = lab.endpoint("peer", "vm", 7001)?.connect().await;
+    ensure!(unused.is_err(), "the proxy accepted a connection for a port without a listener");
+
     // A neighbor can address the host's loopback interface.
     let _private = lab.network("vm")?.endpoint(([127, 0, 0, 9], 7000)).listen()?;
     let route = format!(
@@ -234,6 +241,14 @@ async fn forwarded_ports_follow_the_mtls_mode() -> Result<()> {
 
     lab.apply(&mesh_with_mode("STRICT")).await?;
     assert_eq!(responders().await?, "none none none none");
+
+    // Like a control plane on the same host, this server is no inbound.
+    let args = "demo-app --bind [::]:7002 --service a --version a --zone a --instance local";
+    let _local = lab.exec("vm", binary()?).args(args.split(' ')).into_command()?.spawn()?;
+    let url = format!("{vm}:7002");
+    let as_proxy = ["--reuid=5678", "curl", "--silent", "--fail", "--noproxy", "*", &url];
+    eventually("the proxy's user reaches it", || lab.exec("vm", "setpriv").args(as_proxy).ok())
+        .await?;
     lab.finish()
 }
 

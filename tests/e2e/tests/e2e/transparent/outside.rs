@@ -6,7 +6,7 @@ use higuma_e2e::*;
 use tokio::sync::Mutex;
 
 use super::dns::dnsmasq;
-use super::{assert_refused, instance, resolve};
+use super::{assert_refused, dig, instance, resolve};
 use crate::support::wait_eq;
 
 #[tokio::test]
@@ -57,7 +57,11 @@ async fn other_ports_of_an_external_service_follow_the_passthrough_settings() ->
     let lab = Lab::temporary(topology, Namespaces::new()?).await?;
     let host = lab.address("remote-east")?;
     lab.set_resolv_conf("web", &format!("nameserver {host}\n"))?;
-    let records = ["--local=/test/".to_owned(), format!("--address=/example.test/{host}")];
+    let records = [
+        "--local=/test/".to_owned(),
+        "--txt-record=a.example.test,hello".to_owned(),
+        format!("--address=/example.test/{host}"),
+    ];
     let _resolver = dnsmasq(&lab, "remote-east", records)?;
     lab.up().await?;
 
@@ -83,6 +87,7 @@ async fn other_ports_of_an_external_service_follow_the_passthrough_settings() ->
         assert_eq!(instance(&lab, "web", &format!("{name}:7002")).await?, "7002");
     }
     assert_refused(&lab, "web", "b.example.test:7001").await?;
+    assert_eq!(dig(&lab, "web", "+short a.example.test TXT").await?, "\"hello\"");
 
     for pattern in ["a.example.test", "*.example.test"] {
         let matches =
