@@ -505,13 +505,13 @@
 - name: node-port
   only: kubernetes
   from: outside
-  call: or_failed http $NODE:30080
+  call: or_failed http $NODE_IP:30080
   expect: hello
   difference:
     description: Strict mTLS rejects callers without a proxy, also through a node port or a load balancer.
     output: failed
     remedy: Give them a port that the annotation `traffic.kuma.io/exclude-inbound-ports` lists.
-    remedied: http $NODE:30091
+    remedied: http $NODE_IP:30091
 
 - name: service-load-balancer-address
   only: kubernetes

@@ -72,7 +72,7 @@ async fn differential_workloads_are_unchanged() -> Result<()> {
     let run = Run { platform: Platform::Kubernetes, rows: Rows::All, security: Security::Mtls };
     with_cluster(async |cluster| {
         let shell = |_host: &str, script: &str| {
-            let exec = cluster.sh(script).env("NODE", cluster.node.to_string());
+            let exec = cluster.sh(script).env("NODE_IP", cluster.node.to_string());
             exec.env("OUTSIDE", cluster.vm.to_string())
         };
         run.execute(shell).await
