@@ -1,4 +1,5 @@
 # The MeshServices named `backend` in all zones, at http://backend.mzsvc.mesh.local:8080/.
+# It needs the Mesh's `meshServices.mode: Everywhere`, which generates those.
 # Callers use their own zone while it has a ready instance.
 # On Kubernetes, also match k8s.kuma.io/namespace, or any namespace can add a `backend`.
 type: MeshMultiZoneService

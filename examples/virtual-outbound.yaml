@@ -1,4 +1,5 @@
 # A name for each version of `backend`, such as http://v2.backend.mesh/.
+# A route for all of `backend` also applies to these names, and replaces their choice of version.
 type: VirtualOutbound
 mesh: default
 name: versions

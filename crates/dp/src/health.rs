@@ -14,7 +14,7 @@ mod tracker;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,9 +25,11 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use crate::expiry::Expiry;
 use crate::ports::is_claimed;
+use crate::redirect::{self, Bypass};
 use crate::{ControlPlane, ProxyDocument};
-pub(crate) use listening::is_listening;
+pub(crate) use listening::{accept_queue_length, is_listening};
 use report::{InboundHealth, report_loop};
 use request::HttpCheck;
 use target::{Target, targets};
@@ -38,13 +40,14 @@ type Statuses = Vec<Option<InboundHealth>>;
 
 /// Spawns a proxy's health checks. They stop when the returned set is dropped.
 ///
-/// While `on_standby` is set, all inbounds are reported as unhealthy: without redirection, other
-/// proxies would send mTLS to the application itself.
+/// Without redirection, other proxies would send mTLS to the application itself. So all inbounds are unhealthy while
+/// `on_standby` is set, and later any that is not redirected while the proxy has `certificates`.
 pub(crate) fn spawn(
     document: &ProxyDocument,
     instance: &str,
     control_plane: &ControlPlane,
     on_standby: &watch::Receiver<bool>,
+    certificates: &watch::Receiver<Vec<Expiry>>,
 ) -> JoinSet<Infallible> {
     let mut tasks = JoinSet::new();
     let targets = targets(document);
@@ -55,7 +58,13 @@ pub(crate) fn spawn(
     let proxy = [&document.mesh, &document.name, instance].map(str::to_owned);
     tasks.spawn(report_to_all(control_plane.clone(), proxy, statuses.subscribe()));
     for (index, target) in targets.into_iter().enumerate() {
-        tasks.spawn(monitor(target, index, statuses.clone(), on_standby.clone()));
+        tasks.spawn(monitor(
+            target,
+            index,
+            statuses.clone(),
+            on_standby.clone(),
+            certificates.clone(),
+        ));
     }
     tasks
 }
@@ -99,6 +108,7 @@ async fn monitor(
     index: usize,
     statuses: Arc<watch::Sender<Statuses>>,
     mut on_standby: watch::Receiver<bool>,
+    certificates: watch::Receiver<Vec<Expiry>>,
 ) -> Infallible {
     let settings = target.settings;
     let mut tracker = HealthTracker::new(settings.healthy_threshold, settings.unhealthy_threshold);
@@ -117,11 +127,19 @@ async fn monitor(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let Some(result) = probe(&target, tracker.should_try_fallbacks(), &mut prober).await else {
-            continue;
+
+        let has_mtls = !certificates.borrow().is_empty();
+        let mut bypass = None;
+        if has_mtls && target.redirected.is_some() {
+            bypass = redirect::find_bypass(target.port).await;
+        }
+
+        let result = match bypass {
+            Some(_) => Some(ProbeResult::Down),
+            None => probe(&target, tracker.should_try_fallbacks(), &mut prober).await,
         };
-        if let Some(change) = tracker.record(result) {
-            log_change(&target, &change);
+        if let Some(change) = result.and_then(|result| tracker.record(result)) {
+            log_change(&target, &change, bypass);
             statuses.send_modify(|all| all[index] = Some(target.health(&tracker)));
         }
     }
@@ -248,8 +266,13 @@ async fn try_connect(
     }
 }
 
-fn log_change(target: &Target, change: &Change) {
+fn log_change(target: &Target, change: &Change, bypass: Option<Bypass>) {
     let Target { service, port, application, .. } = target;
+    if let Some(reason) = bypass {
+        tracing::error!(service, "inbound {port} receives no traffic, because {reason}");
+        return;
+    }
+
     match change {
         Change::Ready(ProbeResult::Fallback(ip)) => tracing::warn!(
             service,
@@ -265,9 +288,17 @@ fn log_change(target: &Target, change: &Change) {
                 Some(check) => format!("fails GET {}", check.path),
                 None => "is not listening".to_owned(),
             };
+            let is_private = target.redirected.is_some()
+                && !is_listening(*application)
+                && is_listening((Ipv4Addr::LOCALHOST, application.port()).into());
+            let hint = if is_private {
+                ". It listens only on 127.0.0.1: to expose it, set serviceAddress or --service-address"
+            } else {
+                ""
+            };
             tracing::warn!(
                 service,
-                "application {failure} on {application}; inbound {port} receives no traffic"
+                "application {failure} on {application}; inbound {port} receives no traffic{hint}"
             );
         }
     }

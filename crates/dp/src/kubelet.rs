@@ -15,6 +15,7 @@ use higuma_serve::axum::routing::get;
 use higuma_serve::{HttpServer, Metrics, Readiness, diagnostics, listen};
 use http::{Extensions, HeaderName, HeaderValue, StatusCode};
 use prost::Message as _;
+use reqwest::redirect;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::{TcpSocket, TcpStream};
@@ -36,6 +37,8 @@ const CALLERS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_DRAINS: usize = 16;
 /// How long the outcome of a probe is reused. The kubelet probes at most once per second.
 const REUSE_TIME: Duration = Duration::from_millis(100);
+/// The kubelet's limit.
+const MAX_REDIRECTS: usize = 10;
 /// `HealthCheckResponse { status: SERVING }` in a gRPC frame.
 const SERVING: [u8; 7] = [0, 0, 0, 0, 2, 8, 1];
 
@@ -167,7 +170,7 @@ impl KubeletArgs {
             probes: serde_json::from_str(self.probes.as_deref().unwrap_or("[]"))
                 .context("--probes")?,
             http: http
-                .redirect(reqwest::redirect::Policy::none())
+                .redirect(follow_redirects_on_host())
                 .user_agent("kube-probe/higuma")
                 .build()?,
             readiness: readiness.clone(),
@@ -294,6 +297,20 @@ impl Kubelet {
     }
 }
 
+/// Like the kubelet, follows the redirects that stay on the pod's address, and treats any other as the response.
+fn follow_redirects_on_host() -> redirect::Policy {
+    redirect::Policy::custom(|attempt| {
+        let host = attempt.previous().first().and_then(|first| first.host());
+        if attempt.url().host() != host {
+            attempt.stop()
+        } else if attempt.previous().len() >= MAX_REDIRECTS {
+            attempt.error("too many redirects")
+        } else {
+            attempt.follow()
+        }
+    })
+}
+
 /// Connects from the address that the host does not redirect to Envoy.
 async fn connect(address: SocketAddr) -> Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
@@ -312,7 +329,33 @@ async fn check_grpc(address: SocketAddr, service: &str) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use higuma_serve::axum::response::Redirect;
+
     use super::*;
+
+    #[tokio::test]
+    async fn probe_follows_only_redirects_to_its_own_host() {
+        let routes = Router::new()
+            .route("/local", get(Redirect::temporary("/missing")))
+            .route("/loop", get(Redirect::temporary("/loop")))
+            .route("/remote", get(Redirect::temporary("http://192.0.2.1/")));
+        let listener =
+            tokio::net::TcpListener::bind((higuma_testkit::loopback(), 0)).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut server = JoinSet::new();
+        server.spawn(HttpServer::new(listener, routes).run(Default::default()));
+
+        let builder = call::builder(START_TIMEOUT);
+        let client = builder.redirect(follow_redirects_on_host()).build().unwrap();
+        let status = async |path: &str| {
+            let response = client.get(format!("http://{address}{path}")).send().await;
+            response.map(|response| response.status()).ok()
+        };
+
+        assert_eq!(status("/local").await, Some(StatusCode::NOT_FOUND));
+        assert_eq!(status("/remote").await, Some(StatusCode::TEMPORARY_REDIRECT));
+        assert_eq!(status("/loop").await, None);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn callers_share_a_probe_even_if_the_first_disconnects() {

@@ -327,7 +327,9 @@ impl Proxy {
         // Start before Envoy, so that the proxy's health is known when it registers.
         let mut health_checks = self.sidecar.health_checks.then(|| {
             let on_standby = self.on_standby.subscribe();
-            health::spawn(&self.document, &self.instance, &self.settings.control_plane, &on_standby)
+            let certificates = self.agent.status.certificates.subscribe();
+            let control_plane = &self.settings.control_plane;
+            health::spawn(&self.document, &self.instance, control_plane, &on_standby, &certificates)
         });
         let mut envoy = Envoy::start(StartOptions {
             binary: &self.binary,

@@ -13,6 +13,7 @@ use higuma_model::spec::ZoneIngress;
 use tokio::net::TcpSocket;
 use tokio::time::{Instant, sleep};
 
+use crate::health::accept_queue_length;
 use crate::{ProxyDocument, lock};
 
 /// Time to wait for a port to be released. Envoy exits within a second after its agent is killed.
@@ -177,6 +178,12 @@ impl Ports {
     pub(crate) fn release_listener(&self, name: &str) {
         let address = inbound_address(name);
         lock(&self.claims).retain(|claim| !claim.dynamic || Some(claim.address) != address);
+    }
+
+    /// Returns how many connections to these ports Envoy has yet to accept. It is a lower bound.
+    pub(crate) fn waiting_connections(&self) -> u32 {
+        let claims = lock(&self.claims);
+        claims.iter().map(|claim| accept_queue_length(claim.address)).sum()
     }
 
     /// Lets a successor claim the ports while this proxy's Envoy drains.

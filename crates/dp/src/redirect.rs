@@ -395,6 +395,27 @@ pub(crate) async fn monitor(readiness: &watch::Sender<Readiness>) -> Infallible 
     }
 }
 
+/// The reason that the connections to an inbound reach its application instead of the proxy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Bypass {
+    #[error("the host has lost its redirect rules")]
+    NoRules,
+    #[error(
+        "the redirect rules exclude its port: remove the inbound, or run `higuma install \
+         transparent-proxy` without that port in --exclude-inbound-ports"
+    )]
+    Excluded,
+}
+
+/// Returns why the connections to an inbound's `port` bypass the proxy, or `None` if there is no sign that they do.
+pub(crate) async fn find_bypass(port: u16) -> Option<Bypass> {
+    let result = probe((rules::INBOUND_PROBE_ADDRESS, port).into()).await;
+    if matches!(result, Some(Err(error)) if error.kind() != ErrorKind::NetworkUnreachable) {
+        return None;
+    }
+    Some(if is_active().await { Bypass::Excluded } else { Bypass::NoRules })
+}
+
 fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseport(true)?;

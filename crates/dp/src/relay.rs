@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 use crate::bootstrap::{self, Request, SelectError};
+use crate::call::CallError;
 use crate::control_plane::{Body, Client, Connection};
 use crate::host::DEFAULT_CAPABILITIES;
 use crate::ports::Ports;
@@ -34,7 +35,7 @@ use crate::redirect::Inbounds;
 use crate::scrape::IssuedConfigs;
 use crate::status::{Link, Status};
 use crate::upstream_limit::{PART_SEPARATOR, ProcessLimits, UpstreamLimiter};
-use crate::{AdminAddress, ControlPlane, lock};
+use crate::{Admin, AdminAddress, ControlPlane, lock};
 pub(crate) use accepted::{AckTracker, Resources};
 use socket::Downstream;
 pub(crate) use socket::Sockets;
@@ -51,6 +52,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Envoy resets its back-off on any response, so this paces streams that fail right after one.
 const MIN_STREAM_INTERVAL: Duration = Duration::from_millis(500);
+const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Relay<'a> {
     pub(crate) control_plane: &'a ControlPlane,
@@ -105,6 +107,8 @@ enum CloseReason {
     /// The agent is moving to the replica at this address, or to new credentials.
     Handover(String),
     Envoy,
+    /// Envoy has stopped serving. Without a stream it becomes silent, so callers prefer other instances.
+    Hung,
     Failed(String),
     Rejected(String),
 }
@@ -196,6 +200,7 @@ impl Relay<'_> {
             CloseReason::Rejected(reason) => Link::Rejected(reason),
             _ if self.leaving.is_cancelled() => return preference,
             CloseReason::Envoy => Link::Disconnected("Envoy's ADS stream was closed".to_owned()),
+            CloseReason::Hung => Link::Disconnected("Envoy accepts no connections".to_owned()),
             CloseReason::Failed(reason) => Link::Disconnected(format!("{address}: {reason}")),
         });
         tokio::time::sleep_until(opened + MIN_STREAM_INTERVAL).await;
@@ -259,11 +264,28 @@ impl Relay<'_> {
             Err(closed) = self.forward_requests(&mut envoy.requests, requests, session) => closed,
             Err(closed) = to_envoy => closed,
             never = answers => match never {},
+            () = self.wait_for_hang() => CloseReason::Hung,
         };
         if matches!(closed, CloseReason::Handover(_)) {
             *lock(&session.replaced) = Some(upstream);
         }
         closed
+    }
+
+    /// Resolves once connections wait for an Envoy that does not respond. The kernel completes their handshakes, so an
+    /// ingress cannot notice that. Either sign alone can also mean that Envoy is busy.
+    async fn wait_for_hang(&self) {
+        let Ok(admin) = Admin::new(self.admin) else { return std::future::pending().await };
+        loop {
+            sleep(HANG_CHECK_INTERVAL).await;
+            let waiting = self.ports.waiting_connections();
+            if waiting > 0
+                && admin.ping().await == Err(CallError::Timeout)
+                && self.ports.waiting_connections() >= waiting
+            {
+                return;
+            }
+        }
     }
 
     /// Returns `Ok` if the replica has closed the stream; its response carries the reason.

@@ -16,7 +16,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
-use higuma_model::{ClusterName, DEFAULT_QUOTA_BYTES, Kind, Principal, QuotaSetting, Quotas, Role};
+use higuma_model::{
+    ClusterName, DEFAULT_MESH, DEFAULT_QUOTA_BYTES, Kind, Principal, QuotaSetting, Quotas, Role,
+    labels,
+};
 use higuma_serve::axum::body::Bytes;
 use higuma_serve::axum::extract::{DefaultBodyLimit, State};
 use higuma_serve::axum::http::StatusCode;
@@ -183,6 +186,23 @@ impl Injector {
         let namespace = Type::core("Namespace").api(&self.client, "").get(name).await;
         Ok(Namespace::parse(namespace.context("failed to get the namespace")?).unwrap_or_default())
     }
+
+    /// Returns a warning if a resource names no mesh, while the pods of its namespace are not in the default one.
+    async fn check_implied_mesh(&self, namespace: &str, object: &Value) -> Option<String> {
+        let names_mesh = object["metadata"]["labels"][labels::MESH].is_string();
+        if names_mesh || namespace.is_empty() {
+            return None;
+        }
+
+        let mesh = self.namespace(namespace).await.ok()?.mesh?;
+        (mesh != DEFAULT_MESH).then(|| {
+            format!(
+                "this resource is in mesh {DEFAULT_MESH}, but the pods of namespace {namespace} are \
+                 in mesh {mesh}: add the label {}: {mesh}",
+                labels::MESH
+            )
+        })
+    }
 }
 
 async fn inject(State(injector): State<Arc<Injector>>, review: Review) -> Review {
@@ -338,7 +358,11 @@ async fn validate(State(injector): State<Arc<Injector>>, review: Review) -> Revi
             return Ok((Default::default(), check_mesh_deletion(&old)?));
         }
         let warnings = match check(placement, kind, &object, &old) {
-            Some(result) => result.map_err(|reason| anyhow!("invalid {kind}: {reason}"))?,
+            Some(result) => {
+                let mut warnings = result.map_err(|reason| anyhow!("invalid {kind}: {reason}"))?;
+                warnings.extend(injector.check_implied_mesh(namespace, &object).await);
+                warnings
+            }
             None if placement.role != Role::Global || placement.is_system(namespace) => Vec::new(),
             None if injector.namespace(namespace).await?.is_meshed => Vec::new(),
             None => vec![format!(

@@ -3484,7 +3484,7 @@ spec:
                           properties:
                             maxConnections:
                               x-kubernetes-preserve-unknown-fields: true
-                              description: Open connections. Requests between proxies share few HTTP/2 connections.
+                              description: "Open connections. The HTTP/2 connections that carry requests between proxies do not count: limit those with `maxRequests`."
                             maxConnectionPools:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Connection pools.
@@ -3614,7 +3614,7 @@ spec:
                           properties:
                             maxConnections:
                               x-kubernetes-preserve-unknown-fields: true
-                              description: Open connections. Requests between proxies share few HTTP/2 connections.
+                              description: "Open connections. The HTTP/2 connections that carry requests between proxies do not count: limit those with `maxRequests`."
                             maxConnectionPools:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Connection pools.
@@ -3736,7 +3736,7 @@ spec:
                           properties:
                             maxConnections:
                               x-kubernetes-preserve-unknown-fields: true
-                              description: Open connections. Requests between proxies share few HTTP/2 connections.
+                              description: "Open connections. The HTTP/2 connections that carry requests between proxies do not count: limit those with `maxRequests`."
                             maxConnectionPools:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Connection pools.
@@ -6282,7 +6282,7 @@ spec:
                     properties:
                       maxConnections:
                         x-kubernetes-preserve-unknown-fields: true
-                        description: Open connections. Requests between proxies share few HTTP/2 connections.
+                        description: "Open connections. The HTTP/2 connections that carry requests between proxies do not count: limit those with `maxRequests`."
                       maxConnectionPools:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Connection pools.

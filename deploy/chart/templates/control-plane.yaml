@@ -103,6 +103,10 @@ spec:
           args: [{{ if $isGlobal }}global{{ else }}remote{{ end }}, run]
           readinessProbe: {httpGet: {path: /ready, port: metrics}, periodSeconds: 1, timeoutSeconds: 3}
           livenessProbe: {httpGet: {path: /healthy, port: metrics}, timeoutSeconds: 5, failureThreshold: 6}
+          {{- if not $isReplicated }}
+          # A drain evicts other pods at the same time, and only this one can tell their callers.
+          lifecycle: {preStop: {exec: {command: [sleep, "5"]}}}
+          {{- end }}
           {{- end }}
           resources: {{ toJson $cp.resources }}
           ports: [{name: metrics, containerPort: 5680}]

@@ -10,6 +10,8 @@ const NLM_F_REQUEST: u16 = 1;
 const IPPROTO_TCP: u8 = 6;
 /// Size of `struct nlmsghdr` followed by `struct inet_diag_req_v2`.
 const REQUEST_BYTES: u32 = 72;
+/// The offset of `idiag_rqueue` in a response, which is `struct nlmsghdr` followed by `struct inet_diag_msg`.
+const QUEUE_OFFSET: usize = 72;
 
 /// Returns whether a socket in this network namespace would accept a connection to `address`.
 ///
@@ -17,18 +19,29 @@ const REQUEST_BYTES: u32 = 72;
 /// sandbox may not support the query.
 pub(crate) fn is_listening(address: SocketAddr) -> bool {
     // A wildcard listener matches any address, including those of other hosts.
-    lookup(address).unwrap_or(false) && UdpSocket::bind((address.ip(), 0)).is_ok()
+    matches!(lookup(address), Ok(Some(_))) && UdpSocket::bind((address.ip(), 0)).is_ok()
 }
 
-fn lookup(address: SocketAddr) -> io::Result<bool> {
+/// Returns how many connections a listener has yet to accept, or 0 if that is unknown. Of several sockets that share
+/// the address, it always examines the same one.
+pub(crate) fn accept_queue_length(address: SocketAddr) -> u32 {
+    lookup(address).ok().flatten().unwrap_or(0)
+}
+
+/// Returns the length of the listener's accept queue, or `None` if there is no listener.
+fn lookup(address: SocketAddr) -> io::Result<Option<u32>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let protocol = Some(netlink::SOCK_DIAG);
     let socket = net::socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, protocol)?;
     // The kernel queues its response before `send` returns: the socket, or an error message.
     net::send(&socket, &request(address), SendFlags::empty())?;
-    let mut header = [0; 16];
-    net::recv(&socket, &mut header, RecvFlags::empty())?;
-    Ok(header[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes())
+    let mut response = [0; QUEUE_OFFSET + size_of::<u32>()];
+    net::recv(&socket, &mut response, RecvFlags::empty())?;
+
+    if response[4..6] != SOCK_DIAG_BY_FAMILY.to_ne_bytes() {
+        return Ok(None);
+    }
+    Ok(response.last_chunk().copied().map(u32::from_ne_bytes))
 }
 
 /// Encodes a lookup of the socket with this local address and no peer. The kernel resolves it like

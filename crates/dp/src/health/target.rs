@@ -19,7 +19,8 @@ pub(super) struct Target {
     pub(super) service: String,
     /// The address that Envoy connects to.
     pub(super) application: SocketAddr,
-    /// Loopback addresses to try if `application` is down. Empty if `serviceAddress` is set.
+    /// Loopback addresses to try if `application` is down. Empty if `serviceAddress` is set, and for a transparent
+    /// proxy: joining the mesh must not expose a server that only its own host could reach.
     pub(super) fallbacks: Vec<SocketAddr>,
     pub(super) settings: ProbeSettings,
     /// Whether the inbound has a `serviceProbe`.
@@ -87,7 +88,7 @@ fn target(
         application,
         fallbacks: candidates
             .into_iter()
-            .filter(|addr| explicit.is_none() && is_free(addr))
+            .filter(|addr| explicit.is_none() && !is_virtual && is_free(addr))
             .collect(),
         redirected: is_virtual.then_some(listener),
         has_probe: inbound.service_probe.is_some(),
@@ -152,6 +153,13 @@ mod tests {
             assert_eq!(target.application.to_string(), case.application, "{}", case.inbound);
             assert_eq!(fallbacks, case.fallbacks, "{}", case.inbound);
         }
+    }
+
+    #[test]
+    fn transparent_proxy_does_not_fall_back_to_loopback() {
+        let inbound = serde_json::from_value(json!({"port": 6379})).unwrap();
+        let target = target(&inbound, [10, 1, 0, 3].into(), &[], true);
+        assert_eq!(target.fallbacks, []);
     }
 
     #[test]

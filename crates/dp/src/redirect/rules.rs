@@ -22,6 +22,8 @@ const VIPS: &str = "240.0.0.0-255.255.255.254";
 pub(super) const INSTALLED_PROBE_PORT: u16 = 9;
 /// Like [`INSTALLED_PROBE_PORT`], but it does not respond while the rules are on standby.
 pub(super) const ACTIVE_PROBE_PORT: u16 = 10;
+/// A VIP that refuses the proxy's connections, except that it does not respond on the excluded inbound ports.
+pub(super) const INBOUND_PROBE_ADDRESS: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 1);
 
 /// Empties the table, except for the [announcements](Announcement) of the agent. Its inbounds outlast its mode, so
 /// that none bypasses the proxy while they expire. The other sets have the host's current and former resolvers.
@@ -227,10 +229,10 @@ impl Rules {
     /// listens there. Its clients then get a refusal, and can try their next address.
     pub(super) fn refusal_script(&self) -> String {
         // This matches any ordinary socket.
-        let redirect = format!("socket transparent 0 {}", self.redirect());
+        let [v4, v6] = self.redirects().map(|redirect| format!("socket transparent 0 {redirect}"));
 
         let mut script = "flush chain inet higuma inbound_last\n".to_owned();
-        for rule in self.for_inbound(&[&redirect]) {
+        for rule in self.for_inbound(&[&v4, &v6]) {
             script += &format!("add rule inet higuma inbound_last {rule}\n");
         }
         script
@@ -299,19 +301,22 @@ impl Rules {
 
     /// Precedes the host's own translations, such as a container's published ports, so that they cannot bypass mTLS.
     fn inbound_chain(&self) -> Vec<String> {
-        let redirect = self.redirect();
+        let redirects = self.redirects();
         let mut actions = Vec::from(PASSED_THROUGH);
-        actions.push(&redirect);
+        actions.extend(redirects.iter().map(String::as_str));
         self.for_inbound(&actions)
     }
 
     /// Redirects the other connections unless the host has translated them, so that strict mTLS can close them later.
     fn inbound_last_chain(&self) -> Vec<String> {
-        self.for_inbound(&[&self.redirect()])
+        let [v4, v6] = self.redirects();
+        self.for_inbound(&[&v4, &v6])
     }
 
-    fn redirect(&self) -> String {
-        format!("meta l4proto tcp redirect to :{}", self.inbound_port)
+    /// Changes only the port. The statement `redirect` would drop what arrives on an interface without an address.
+    fn redirects(&self) -> [String; 2] {
+        let port = self.inbound_port;
+        ["ip", "ip6"].map(|ip| format!("meta l4proto tcp dnat {ip} to {ip} daddr : {port}"))
     }
 
     /// Drops the connections that would avoid the redirection. For example, a stray ACK creates a connection tracking
@@ -412,11 +417,15 @@ impl Rules {
         let Self { proxy_uid: uid, inbound_port, outbound_port, dns_port, .. } = self;
         let ports = format!("{{ {inbound_port}, {outbound_port}, {dns_port} }}");
         let (direct, reject) = ("ct status & dnat == 0", "reject with tcp reset");
-        vec![
+        let mut rules = vec![
             format!("meta skuid {uid} fib daddr type local tcp dport {ports} {direct} {reject}"),
             format!("meta skuid != {uid} th sport {ports} ct status dnat ct direction reply drop"),
-            format!("ip daddr {VIPS} meta l4proto tcp {reject}"),
-        ]
+        ];
+
+        let probe = format!("meta skuid {uid} ip daddr {INBOUND_PROBE_ADDRESS} tcp dport ");
+        rules.extend(set(&probe, &self.inbound.ports, " drop"));
+        rules.push(format!("ip daddr {VIPS} meta l4proto tcp {reject}"));
+        rules
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) struct MeshCircuitBreaker {
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("minProperties" = 1))]
 pub(super) struct Limits {
-    /// Open connections. Requests between proxies share few HTTP/2 connections.
+    /// Open connections. The HTTP/2 connections that carry requests between proxies do not count: limit those with `maxRequests`.
     #[schemars(range(min = 1))]
     max_connections: Option<u32>,
     /// Connection pools.

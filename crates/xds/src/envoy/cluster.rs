@@ -72,6 +72,7 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
             .iter()
             .map(|pool| http_options(pool, plan))
             .collect(),
+        connection_pool_per_downstream_connection: plan.http.is_some_and(|pool| pool.is_per_client),
         transport_socket: plan.tls.as_ref().map(tls::upstream),
         upstream_bind_config: plan.source.map(|ip| core::BindConfig {
             source_address: Some(core::SocketAddress {

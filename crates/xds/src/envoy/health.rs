@@ -70,7 +70,8 @@ fn check_by_dns_name(cluster: &mut pb::Cluster) {
 /// Returns whether only failed connections must eject an instance.
 ///
 /// Envoy's detector of local failures also counts timeouts, even [hidden](super::timeouts) ones. Such a cluster
-/// therefore uses the detector of all failures, and treats every response as a success.
+/// therefore uses the detector of gateway failures, and treats every response as a success. Envoy cannot do that for
+/// the gRPC statuses `UNAVAILABLE` and `DEADLINE_EXCEEDED`.
 fn counts_only_connections(plan: &ClusterPlan) -> bool {
     plan.hides_timeouts && plan.outliers == Some(OutlierDetection::CONNECTION_FAILURES)
 }
@@ -79,7 +80,7 @@ fn detectors(plan: &ClusterPlan) -> Option<OutlierDetection> {
     let mut detectors = plan.outliers?;
     if counts_only_connections(plan) {
         detectors.splits_errors = false;
-        detectors.total_failures = detectors.local_failures.take();
+        detectors.gateway_failures = detectors.local_failures.take();
     }
     Some(detectors)
 }

@@ -31,6 +31,7 @@ use super::message::{boolean, duration, header_matcher, headers, pack, per_milli
 const FAULT: &str = "envoy.filters.http.fault";
 const LIMIT: &str = "envoy.filters.http.local_ratelimit";
 /// As in Kuma.
+const TOO_MANY_REQUESTS: u16 = 429;
 const STAT_PREFIX: &str = "rate_limit";
 /// Envoy requires a bucket for the requests that match no client.
 const UNLIMITED: Rate = Rate { count: u32::MAX, interval: Duration::from_millis(50) };
@@ -89,6 +90,8 @@ pub(super) fn requests(
                 let config = LocalRateLimit {
                     stat_prefix: STAT_PREFIX.to_owned(),
                     status: Some(HttpStatus { code: status.unwrap_or(response.0).into() }),
+                    // The default, `UNAVAILABLE`, would make callers eject the instance.
+                    rate_limited_as_resource_exhausted: response.0 == TOO_MANY_REQUESTS,
                     response_headers_to_add: headers(&response.1),
                     token_bucket: bucket(UNLIMITED),
                     filter_enabled: always.clone(),

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::spec::Dataplane;
-use higuma_policy::Protocol;
+use higuma_policy::kinds::{MESH_RETRY, MESH_TIMEOUT, RETRY, TIMEOUT};
 use higuma_policy::plan::{
     ClusterSettings, Collector, CollectorProtocol, ConnectionLimits, HealthCheck, HealthProbe,
     Host, Limit, LoadBalancer, Locality, OutlierDetection, Panic, PassthroughMatch,
     PassthroughProtocol, TlsParams,
 };
+use higuma_policy::{Protocol, Selection};
 
 use super::{Address, Server};
 use crate::names;
 use crate::proxy::Proxy;
-use crate::world::{EndpointChoice, Endpoints, Preference, Service, Subset};
+use crate::world::{EndpointChoice, Endpoints, Preference, Service, ServiceFacts, Subset};
 
 /// How many clusters it takes to use all connections of an ingress or an egress. This also ends a forwarding loop.
 const CONNECTION_SHARES: u32 = 4;
@@ -28,6 +29,8 @@ const PASSTHROUGH_CONNECT_TIMEOUT: Duration = Duration::from_secs(127);
 /// Connections to a service in other zones are replaced after this many requests, because an ingress
 /// balances connections. Each handshake costs about two milliseconds of CPU time.
 const MAX_REQUESTS_PER_CONNECTION: u32 = 100;
+/// Envoy keeps a client's own connections after that client has disconnected, so they must expire soon.
+const PER_CLIENT_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time that the agent has for one export of metrics.
 const TIMER_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -51,7 +54,7 @@ pub(crate) struct ClusterPlan {
     pub(crate) health_check: Option<Arc<HealthCheck>>,
     /// The host name that callers use, if it is known. Health checks of an IP address send it.
     pub(crate) called_as: Option<String>,
-    /// Whether its listeners report timeouts to outlier detection as successful responses.
+    /// Whether outlier detection must ignore timeouts, which its listeners then report as successful responses.
     pub(crate) hides_timeouts: bool,
     pub(crate) panic: Option<Panic>,
     /// Whether the peers are proxies, whose loss must be noticed within seconds.
@@ -84,6 +87,8 @@ pub(crate) struct HttpPool {
     pub(crate) max_requests: Option<u32>,
     /// How long one request can last, whatever its route says.
     pub(crate) max_request_duration: Limit,
+    /// Whether each of the clients' connections has its own connections to the server.
+    pub(crate) is_per_client: bool,
 }
 
 /// The limits of the requests that one proxy mirrors to one destination. No client waits for them, or cancels them.
@@ -122,7 +127,17 @@ impl HttpPool {
             max_duration: settings.max_duration,
             max_requests: None,
             max_request_duration: Limit::Never,
+            is_per_client: false,
         }
+    }
+
+    /// Lets a load balancer of connections choose again for each client, as it would without a proxy.
+    fn separate_clients(&mut self) {
+        self.is_per_client = true;
+        self.idle = match self.idle {
+            Limit::After(idle) => Limit::After(idle.min(PER_CLIENT_IDLE_TIMEOUT)),
+            Limit::Never => Limit::After(PER_CLIENT_IDLE_TIMEOUT),
+        };
     }
 }
 
@@ -257,10 +272,39 @@ impl ClusterPlan {
     }
 
     /// Adds the unmeshed endpoints of a service. They speak only its own HTTP version, which proxies accept too.
-    pub(super) fn include_unmeshed(&mut self, protocol: Option<Protocol>) {
+    pub(super) fn include_unmeshed(&mut self, facts: &ServiceFacts) {
         self.includes_unmeshed = true;
-        if let Some(http) = &mut self.http {
-            http.is_http2 = matches!(protocol, Some(Protocol::Http2 | Protocol::Grpc));
+
+        let Some(http) = &mut self.http else { return };
+        http.is_http2 = matches!(facts.protocol, Some(Protocol::Http2 | Protocol::Grpc));
+        if facts.unmeshed.iter().any(|address| address.is_endpoint) {
+            http.separate_clients();
+        }
+    }
+
+    /// Keeps the default outlier detection from counting a gRPC server's statuses, where that is possible. Envoy can
+    /// ignore either those or the timeouts that `policies` may set, but not both.
+    pub(super) fn ignore_grpc_statuses(&mut self, policies: &Selection) {
+        const KINDS: [&str; 4] = [MESH_TIMEOUT.name, MESH_RETRY.name, TIMEOUT.name, RETRY.name];
+
+        if self.outliers != Some(OutlierDetection::CONNECTION_FAILURES) {
+            return;
+        }
+
+        let has_timeouts = policies.policies().any(|policy| KINDS.contains(&policy.name().kind));
+        if !has_timeouts {
+            self.hides_timeouts = false;
+        } else if self.health_check.is_some() {
+            // The check finds failed instances, and its panic settings could turn a wrong ejection into an outage.
+            self.outliers = None;
+        }
+    }
+
+    /// Lifts the limit on HTTP/2 connections to other proxies. One for each instance is always allowed and carries all
+    /// requests, so the limit would count only the replaced ones that still have streams, and then block every call.
+    pub(super) fn allow_replaced_connections(&mut self) {
+        if self.uses_eds() && self.http.is_some_and(|pool| pool.is_http2) {
+            self.limits.connections = None;
         }
     }
 

@@ -223,8 +223,11 @@ impl Sidecar<'_> {
             let access = self.unmeshed_access(facts);
             used.unmeshed.push((facts.clone(), access));
             if access == UnmeshedAccess::Allowed {
-                cluster.include_unmeshed(facts.protocol);
+                cluster.include_unmeshed(facts);
             }
+        }
+        if facts.and_then(|facts| facts.protocol).is_some_and(Protocol::is_http) {
+            cluster.allow_replaced_connections();
         }
         cluster.hides_timeouts = self.proxy.revision >= ListenerRevision::V2;
         if let Some(port) = facts.and_then(|facts| facts.port.as_ref()) {

@@ -546,6 +546,11 @@ impl Sidecar<'_> {
             && backends.iter().all(|(to, known)| self.select(to, self.mesh, excluded) == *known)
     }
 
+    fn may_speak_grpc(&self, service: &str) -> bool {
+        let protocol = self.mesh.facts(service).and_then(|facts| facts.protocol);
+        matches!(protocol, Some(Protocol::Grpc | Protocol::Http2))
+    }
+
     fn plan_outbound(
         &self,
         destination: &Destination,
@@ -581,10 +586,12 @@ impl Sidecar<'_> {
             let charged = evaluated.charged_items(service, cx);
 
             for &to in subsets {
-                let cluster = ClusterPlan {
-                    balancer: settings.balancer.unwrap_or(plan.balancer),
-                    ..self.cluster(to, &settings, &mut external)
-                };
+                let mut cluster = self.cluster(to, &settings, &mut external);
+                cluster.balancer = settings.balancer.unwrap_or(plan.balancer);
+                if self.may_speak_grpc(service) {
+                    cluster.ignore_grpc_statuses(&policies);
+                }
+
                 costs.add_cluster(site, &charged, &cluster);
                 clusters.push((to.clone(), self.world.cache().clusters.intern(&cluster)));
                 if mirrors.contains(to) {

@@ -59,6 +59,8 @@ pub(crate) struct ClusterAddress {
     pub(crate) ips: Vec<IpAddr>,
     pub(crate) port: u16,
     pub(crate) protocol: Protocol,
+    /// Whether proxies connect to the cluster IP itself, so that Kubernetes chooses an endpoint for each connection.
+    pub(crate) is_endpoint: bool,
 }
 
 /// With strict mTLS, the cluster IPs that a proxy must not pass through, because they can lead to a sidecar.
@@ -160,6 +162,7 @@ impl Service {
             }
         }
 
+        let is_endpoint = self.unmeshed.iter().any(|it| spec.addresses.contains(&it.address));
         let protocol = Protocol::from_tag(&unmeshed.protocol);
         let facts = Arc::make_mut(&mut self.facts);
         facts.protocol.get_or_insert(protocol);
@@ -169,6 +172,7 @@ impl Service {
             ips: spec.addresses.clone(),
             port: port.port,
             protocol,
+            is_endpoint,
         });
     }
 }

@@ -118,9 +118,9 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutive5xx: 3
-      enforcingConsecutive5xx: 100
-      enforcingConsecutiveGatewayFailure: 0
+      consecutiveGatewayFailure: 3
+      enforcingConsecutive5xx: 0
+      enforcingConsecutiveGatewayFailure: 100
       enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0

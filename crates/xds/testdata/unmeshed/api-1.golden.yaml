@@ -18,9 +18,9 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutive5xx: 3
-      enforcingConsecutive5xx: 100
-      enforcingConsecutiveGatewayFailure: 0
+      consecutiveGatewayFailure: 3
+      enforcingConsecutive5xx: 0
+      enforcingConsecutiveGatewayFailure: 100
       enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
@@ -121,6 +121,7 @@ clusters:
       healthyPanicThreshold:
         value: 1.0
     connectTimeout: 5s
+    connectionPoolPerDownstreamConnection: true
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -129,9 +130,9 @@ clusters:
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
-      consecutive5xx: 3
-      enforcingConsecutive5xx: 100
-      enforcingConsecutiveGatewayFailure: 0
+      consecutiveGatewayFailure: 3
+      enforcingConsecutive5xx: 0
+      enforcingConsecutiveGatewayFailure: 100
       enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
@@ -176,7 +177,7 @@ clusters:
       envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
         "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
         commonHttpProtocolOptions:
-          idleTimeout: 3600s
+          idleTimeout: 0.500s
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
           maxResponseHeadersKb: 1024

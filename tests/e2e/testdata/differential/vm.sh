@@ -17,7 +17,7 @@ if has_all_rows; then
 fi
 
 # The remedies of workloads.yaml.
-exclusions=(--exclude-inbound-ports 82,7002,8093,9100 --exclude-outbound-ports 5433,9100 --exclude-outbound-networks "$EXCLUDED,127.0.0.56")
+exclusions=(--exclude-inbound-ports 82,7002,8093,8095,9100 --exclude-outbound-ports 5433,9100 --exclude-outbound-networks "$EXCLUDED,127.0.0.56")
 
 higuma() {
     HOME=$PWD XDG_CONFIG_HOME=$PWD "$HIGUMA" "$@"
@@ -92,7 +92,11 @@ END
 
 set_up_server() {
     background serve_applications
+    for port in 8094 8095; do
+        background socat "TCP-LISTEN:$port,fork,so-bindtodevice=eth0" TCP:127.0.0.1:8080
+    done
     wait_for_applications
+    await is_listening 8094 8095
 
     iptables-restore <<END
 *filter
@@ -102,7 +106,7 @@ set_up_server() {
 -A INPUT -p tcp --dport 8091 -m conntrack --ctstate UNTRACKED -j ACCEPT
 -A INPUT -p tcp --dport 8091 -j REJECT --reject-with tcp-reset
 -A INPUT -p tcp --dport 8085 -j REJECT --reject-with tcp-reset
--A INPUT -p tcp -m multiport --dports 53,2379,2381,3306,5432,6379,7000,7002,8080:8093,8443,9100 -j ACCEPT
+-A INPUT -p tcp -m multiport --dports 53,2379,2381,3306,5432,6379,7000,7002,8080:8095,8443,9100 -j ACCEPT
 -A INPUT -p udp -m multiport --dports 53,7001 -j ACCEPT
 COMMIT
 *nat

@@ -353,7 +353,7 @@
     output: '127'
     remedy: >-
       Exclude a port that needs the address, with `--exclude-inbound-ports` or the annotation
-      `traffic.kuma.io/exclude-inbound-ports`. It then has no mTLS.
+      `traffic.kuma.io/exclude-inbound-ports`. It then has no mTLS. On a VM, an excluded port cannot be an inbound, so call it by the host's own name.
     remedied: http $SERVER:9100/client | cut -d . -f 1
 
 - name: header-case
@@ -364,6 +364,17 @@
     output: content-type
     remedy: Declare the port's protocol as `tcp`.
     remedied: http --head raw.$DOMAIN:8081 | grep -io content-type
+
+- name: unescaped-url
+  call: |
+    printf 'GET /?\303\274 HTTP/1.0\r\n\r\n' | socat -t 20 - TCP:web.$DOMAIN:8080,shut-none | grep -o 'HTTP/1.. ...' | cut -d ' ' -f 2
+  expect: '200'
+  difference:
+    description: A request is rejected if its URL has bytes outside ASCII that are not percent-encoded.
+    output: '400'
+    remedy: Encode them, or declare the port's protocol as `tcp`.
+    remedied: |
+      printf 'GET /?\303\274 HTTP/1.0\r\n\r\n' | socat -t 20 - TCP:raw.$DOMAIN:8081,shut-none | grep -o 'HTTP/1.. ...' | cut -d ' ' -f 2
 
 - name: http-1-on-grpc-port
   call: http --output /dev/null --write-out '%{http_code}' etcd.$DOMAIN:2379/version
@@ -465,6 +476,18 @@
     output: '0'
     remedy: Exclude the destination, with `--exclude-outbound-ports` or `--exclude-outbound-networks`.
     remedied: keeps_address 9100
+
+- name: listener-bound-to-interface
+  only: vm
+  sample: true
+  from: outside
+  call: or_failed http $SERVER:8094
+  expect: hello
+  difference:
+    description: The proxy calls applications through the loopback interface, so it cannot reach a socket that is bound to another, as with systemd's `BindToDevice`.
+    output: failed
+    remedy: Bind the socket to an address instead, or list its port in `--exclude-inbound-ports`.
+    remedied: http $SERVER:8095
 
 - name: immediate-half-close
   only: vm

@@ -15,8 +15,27 @@
     counter: web ejections_enforced_total
     expect: status=504 counted=0
   - {<<: *times-out, call: web rpc, expect: grpc=14 counted=0}
+  keeps:
+  - {<<: *times-out, call: web rpc, app: {grpc: [2]}, expect: grpc=2 counted=0}
 
-- name: neither do they with a circuit breaker
+- name: neither do the statuses of a gRPC server
+  policies:
+  - type: MeshTimeout
+    spec: {targetRef: *web, to: [{targetRef: {kind: MeshService, name: audit}, default: {http: {requestTimeout: 500ms}}}]}
+  changes: [*times-out]
+  keeps:
+  - {<<: *times-out, call: web rpc, app: {grpc: [4]}, expect: grpc=4 counted=0}
+  - {<<: *times-out, call: web rpc, app: {grpc: [14]}, expect: grpc=14 counted=0}
+
+- name: neither does a gRPC server's rate limit
+  given: [*timeout]
+  policies:
+  - type: MeshRateLimit
+    spec: {targetRef: {kind: MeshService, name: rpc}, rules: [{default: {local: {http: {requestRate: {num: 6, interval: 1h}}}}}]}
+  changes:
+  - {call: web rpc, times: 12, counter: web ejections_enforced_total, shares: {grpc=0 counted=0: 50, grpc=8 counted=0: 50}}
+
+- name: timeouts eject no instance with a circuit breaker
   given:
   - &breaker
     type: MeshCircuitBreaker

@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use higuma_e2e::*;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
+
+use crate::support::wait_eq;
 
 #[tokio::test]
 async fn route_change_preserves_cross_zone_traffic() -> Result<()> {
@@ -155,5 +157,42 @@ async fn caller_behind_an_ingress_leaves_an_instance_that_hangs() -> Result<()> 
     })
     .await?;
     assert_eq!(api.get("/").await?.instance()?, "api");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn instance_whose_envoy_hangs_leaves_the_ingress() -> Result<()> {
+    let topology = Topology::new()
+        .globals(1)
+        .zone("east", 1)
+        .zone("west", 1)
+        .ingress("west")
+        .workload("east", Workload::new("web").upstream("api"))
+        .workload("west", Workload::new("api"))
+        .workload("west", Workload::new("api-2").service("api"));
+    let lab = Lab::loopback(topology).await?;
+
+    // Only the agent resumes.
+    lab.pause("api-2-dp")?;
+    lab.signal("api-2-dp", Signal::CONT)?;
+
+    let inbound = (lab.address("api-2")?, port::INBOUND);
+    let mut waiting = Vec::new();
+    for _ in 0..16 {
+        waiting.push(TcpStream::connect(inbound).await?);
+    }
+    lab.wait_for_log("api-2-dp", "Envoy accepts no connections").await?;
+
+    let is_silent = async || {
+        let dataplane = lab.cli_at("west", "get dataplane api-2 -o yaml").ok().await?;
+        Ok(dataplane.stdout.contains("higuma.io/silent"))
+    };
+    wait_eq("api-2 is silent", true, &is_silent).await?;
+    let api = lab.upstream("web", "api")?;
+    let call = || async { api.get("/").await?.instance() };
+    assert_eq!(eventually("the other instance responds", call).await?, "api");
+
+    lab.resume("api-2-dp")?;
+    wait_eq("api-2 is silent", false, &is_silent).await?;
     lab.finish()
 }

@@ -142,7 +142,16 @@ async fn check_mesh_label(cluster: &Cluster) -> Result<()> {
         .sh("kubectl -n team annotate pod app traffic.kuma.io/exclude-inbound-ports=80")
         .fails(1, "cannot change the annotation")
         .await?;
-    cluster.run(&format!("{label} version=2; kubectl -n team delete pod app")).await.map(drop)
+    cluster.run(&format!("{label} version=2; kubectl -n team delete pod app")).await?;
+
+    cluster.run("kubectl label namespace team kuma.io/mesh=other").await?;
+    let policy = "{apiVersion: kuma.io/v1alpha1, kind: MeshTLS, metadata: {name: mode}, \
+                  spec: {rules: [{default: {mode: Strict}}]}}";
+    let apply = cluster.sh("kubectl -n team apply --dry-run=server -f -");
+    let applied = apply.stdin(&format!("---\n{policy}")).ok().await?;
+    applied.assert_stderr("add the label kuma.io/mesh: other");
+    cluster.run("kubectl label namespace team kuma.io/mesh-").await?;
+    Ok(())
 }
 
 async fn check_quota_on_limits(cluster: &Cluster) -> Result<()> {

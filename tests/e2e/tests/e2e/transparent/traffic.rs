@@ -5,6 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use higuma_e2e::*;
 
 use super::{CURL_RESOLVE_FAILED, assert_refused, instance, resolve};
+use crate::support::wait_eq;
 
 fn permission(service: &str, clients: &[&str]) -> String {
     let target = |name: &str| json!({"kind": "MeshService", "name": name});
@@ -143,9 +144,54 @@ async fn other_connections_pass_through_or_are_refused() -> Result<()> {
     let _client = lab.network("solo")?.enter(|| TcpStream::connect("[fd00::3]:9191"))?;
     assert_eq!(server.accept().await?.1.ip().to_string(), "fd00::3", "the client appears local");
 
-    lab.network("api")?.configure("nft -f -", "flush ruleset")?;
-    lab.wait_for_log("api-dp", "traffic bypasses mTLS").await?;
+    check_unnumbered_interface(&lab).await?;
+    check_bypassed_inbound(&lab).await?;
     lab.finish()
+}
+
+/// Calls `api` through an interface that has no address.
+async fn check_unnumbered_interface(lab: &Lab) -> Result<()> {
+    let api = lab.address("api")?;
+    let peer = lab.pid("remote-solo")?;
+    let link = format!(
+        "link add unnumbered up type veth peer name unnumbered netns {peer}
+         route add 192.0.2.9 dev unnumbered"
+    );
+    lab.network("api")?.configure("ip -batch -", &link)?;
+    let route = format!(
+        "link set unnumbered up
+         address add 192.0.2.9/32 dev unnumbered
+         route add {api} dev unnumbered table 9
+         rule add from 192.0.2.9 table 9"
+    );
+    lab.network("solo")?.configure("ip -batch -", &route)?;
+
+    let call = curl(lab, "solo", &format!("{api}:8080")).args(["--interface", "192.0.2.9"]);
+    call.ok().await?.assert_stdout("api");
+    Ok(())
+}
+
+/// Checks that an instance gets no calls while their mTLS would reach its application.
+async fn check_bypassed_inbound(lab: &Lab) -> Result<()> {
+    let is_published = async || {
+        let clusters = lab.envoy_admin("api")?.get("/clusters").await?.body;
+        let mut endpoints = clusters.lines().filter(|line| line.contains("::health_flags::"));
+        Ok(endpoints.any(|line| line.starts_with("api::")))
+    };
+    wait_eq("api is published", true, &is_published).await?;
+
+    let flush = "nft list ruleset >saved.nft && nft flush ruleset";
+    lab.exec("api", "sh").args(["-c", flush]).ok().await?;
+    lab.wait_for_log("api-dp", "traffic bypasses mTLS").await?;
+    wait_eq("api is published", false, &is_published).await?;
+
+    lab.exec("api", "nft").args(["-f", "saved.nft"]).ok().await?;
+    wait_eq("api is published", true, &is_published).await?;
+
+    let install = "install transparent-proxy --proxy-user 5678 --no-persist";
+    lab.cli_on("api", &format!("{install} --exclude-inbound-ports 8080")).ok().await?;
+    lab.wait_for_log("api-dp", "the redirect rules exclude its port").await?;
+    wait_eq("api is published", false, &is_published).await
 }
 
 /// Connects to the proxy's own ports. A loop would open thousands of connections.

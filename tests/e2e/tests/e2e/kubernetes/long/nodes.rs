@@ -8,12 +8,14 @@ use higuma_e2e::*;
 
 use super::ALLOW_ALL;
 use crate::kubernetes::{copies, with_cluster};
+use crate::support::wait_eq;
 
 const UPGRADE: &str = "helm upgrade higuma deploy/chart -n kuma-system --reuse-values";
 const AGENTS: &str = "kubectl -n kuma-system get pods -l app.kubernetes.io/component=cni";
 const AGENT_LOGS: &str = "kubectl -n kuma-system logs -l app.kubernetes.io/component=cni";
 const CONFLIST: &str = "/etc/cni/net.d/10-bridge.conflist";
 const TCP_PORT: u16 = 81;
+const ADMIN_PORT: u16 = 9901;
 
 #[tokio::test]
 async fn restricted_pods_survive_node_operations() -> Result<()> {
@@ -29,6 +31,7 @@ async fn restricted_pods_survive_node_operations() -> Result<()> {
         nodes.check_upgrade().await.context("an upgrade")?;
         nodes.check_power_loss().await.context("a power loss")?;
         nodes.check_drain().await.context("a drain")?;
+        nodes.check_control_plane_eviction().await.context("the control plane's eviction")?;
         nodes.check_uninstallation().await.context("the uninstallation")
     })
     .await
@@ -40,6 +43,8 @@ struct Nodes<'a> {
     /// The ports of the Service `api`, as seen from the pod of `web`.
     http: Endpoint,
     tcp: Endpoint,
+    /// The admin interface of that pod's Envoy.
+    admin: Endpoint,
 }
 
 /// Returns a pod template that reports its node's name as its instance.
@@ -95,7 +100,9 @@ impl<'a> Nodes<'a> {
                 pod-security.kubernetes.io/enforce=restricted";
         cluster.run(confine).await?;
         deploy_api(cluster).await?;
-        cluster.deploy("shop", &restricted_pod(cluster, "web"), &[]).await?;
+        let mut web = restricted_pod(cluster, "web");
+        web["metadata"]["annotations"]["kuma.io/envoy-admin-port"] = ADMIN_PORT.to_string().into();
+        cluster.deploy("shop", &web, &[]).await?;
 
         let web = Network::from_pid(cluster.pid("demo-app.*--service web").await?)?;
         let api =
@@ -106,6 +113,7 @@ impl<'a> Nodes<'a> {
             second: cluster.start_second_node().await?,
             http: web.endpoint((api, 80)),
             tcp: web.endpoint((api, TCP_PORT)),
+            admin: web.endpoint(([127, 0, 0, 1], ADMIN_PORT)),
         })
     }
 
@@ -279,6 +287,34 @@ impl<'a> Nodes<'a> {
         cluster
             .wait_for(&format!("{AGENTS} --field-selector spec.nodeName={second}"), "1/1")
             .await?;
+        load.finish().await.map(drop)
+    }
+
+    /// Evicts the only control plane, and then a server. The first node has the volume, so it cannot return meanwhile.
+    async fn check_control_plane_eviction(&self) -> Result<()> {
+        let cluster = self.cluster;
+        let first = self.first();
+        let load = self.start_load();
+        cluster.run("kubectl -n shop scale deployment api --replicas 3").await?;
+        wait_for_calls(&load, &self.second).await?;
+
+        let server = format!("pods -n shop -l app=api --field-selector spec.nodeName={first}");
+        let get = format!("kubectl get {server} -o jsonpath={{.items[0].status.podIP}}");
+        let address = cluster.run(&get).await?;
+        let endpoint = format!("::{}:8080::priority::0", address.trim());
+        let is_preferred = async || Ok(self.admin.get("/clusters").await?.body.contains(&endpoint));
+        wait_eq("the server gets calls", true, &is_preferred).await?;
+
+        let evict = format!(
+            "kubectl cordon {first}
+            kubectl -n kuma-system delete pod higuma-control-plane-0 --wait=false
+            kubectl delete {server} --wait=false"
+        );
+        cluster.run(&evict).await?;
+        wait_eq("the server gets calls", false, &is_preferred).await?;
+
+        cluster.run(&format!("kubectl uncordon {first}")).await?;
+        super::wait_for_release(cluster, ZONE).await?;
         load.finish().await.map(drop)
     }
 
