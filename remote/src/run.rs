@@ -56,9 +56,8 @@ const MAX_STREAMS: u32 = 16;
 /// Time that tasks have to stop. Streams are closed after three seconds.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The kernel detects dead hosts. Pings only detect hung proxies and have a cost per proxy, so they
-/// are rare.
-const PING_INTERVAL: Duration = Duration::from_secs(60);
+/// Detects a frozen agent, whose kernel still responds. A running agent pings more often, so it gets none.
+const PING_INTERVAL: Duration = Duration::from_secs(15);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 const DIAGNOSTICS_FLAGS: &str = "--diagnostics-port or --diagnostics-bind";

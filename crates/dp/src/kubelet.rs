@@ -39,6 +39,10 @@ const MAX_DRAINS: usize = 16;
 const REUSE_TIME: Duration = Duration::from_millis(100);
 /// The kubelet's limit.
 const MAX_REDIRECTS: usize = 10;
+/// How much of a response the kubelet reads.
+const BODY_BYTES: usize = 10 << 10;
+/// As many as a sidecar forwards.
+const MAX_HEADERS: usize = 1_000;
 /// `HealthCheckResponse { status: SERVING }` in a gRPC frame.
 const SERVING: [u8; 7] = [0, 0, 0, 0, 2, 8, 1];
 
@@ -171,6 +175,9 @@ impl KubeletArgs {
                 .context("--probes")?,
             http: http
                 .redirect(follow_redirects_on_host())
+                .http1_allow_obsolete_multiline_headers_in_responses(true)
+                .http1_allow_spaces_after_header_name_in_responses(true)
+                .http1_max_headers(MAX_HEADERS)
                 .user_agent("kube-probe/higuma")
                 .build()?,
             readiness: readiness.clone(),
@@ -291,7 +298,17 @@ impl Kubelet {
         for (name, value) in &probe.headers {
             request = request.header(name.parse::<HeaderName>()?, value.parse::<HeaderValue>()?);
         }
-        let status = request.send().await.map_err(reqwest::Error::without_url)?.status();
+        let mut response = request.send().await.map_err(reqwest::Error::without_url)?;
+
+        // The kubelet also fails a response that stalls in the start of its body.
+        let mut bytes = 0;
+        while bytes < BODY_BYTES
+            && let Some(chunk) = response.chunk().await.map_err(reqwest::Error::without_url)?
+        {
+            bytes += chunk.len();
+        }
+
+        let status = response.status();
         ensure!(status.is_success() || status.is_redirection(), "status {status}");
         Ok(())
     }

@@ -459,14 +459,16 @@ impl Proxy {
             name: &self.document.name,
             instance: &self.instance,
         };
-        leave.send(&self.settings.control_plane, self.agent.status.replica().as_deref()).await;
+        let replica = self.agent.status.replica();
+        let has_left = leave.send(&self.settings.control_plane, replica.as_deref()).await;
         let has_inbounds =
             self.document.dataplane().is_some_and(|it| !it.networking.inbound.is_empty());
         if has_inbounds && self.settings.control_plane.is_mirrored() {
             leave.wait_unmirrored(&self.settings.control_plane).await;
         }
         if self.sidecar.dns_port.is_some() {
-            self.announce(Stage::Draining);
+            let is_stranded = has_inbounds && !has_left;
+            self.announce(if is_stranded { Stage::Stranded } else { Stage::Draining });
         }
         tokio::select! {
             () = envoy.drain(self.args.drain_time) => {}

@@ -194,6 +194,13 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
                 .to_owned(),
         );
     }
+    if !args.exclude_inbound_networks.is_empty() {
+        notes.push(
+            "warning: with mTLS, calls from a proxy or a zone ingress in --exclude-inbound-networks \
+             will fail, because they reach the application encrypted. List only hosts outside the mesh"
+                .to_owned(),
+        );
+    }
     if host::filters_by_owner()? {
         notes.push(format!(
             "warning: this host has rules for specific users or groups. The proxy repeats an \
@@ -268,14 +275,15 @@ pub async fn wait_for_sidecar(args: &InstallArgs) -> Result<()> {
 /// Removes what [`install`] added (`higuma uninstall transparent-proxy`).
 ///
 /// # Errors
-/// Fails if `nft` or a privilege is missing, or `--wait` times out.
+/// Fails if `nft` or a privilege is missing, or `--wait` times out. With `--wait`, it also fails after the removal if
+/// the zone has not confirmed that the proxy left.
 pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
     if args.dry_run {
         return Ok(Outcome { output: rules::DELETE.trim_end().to_owned(), notes: Vec::new() });
     }
     host::check_privileges()?;
     let existed = host::nft(&["list", "tables"], "")?.lines().any(|t| t == "table inet higuma");
-    let notes = if existed { end_redirection(args)? } else { Vec::new() };
+    let ending = if existed { end_redirection(args)? } else { Ending::default() };
 
     if Path::new(UNIT_ENVIRONMENT).exists() && has_unit() {
         host::run("systemctl", &["disable", UNIT], "")?;
@@ -286,22 +294,39 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
         Err(Errno::SRCH) => {}
         result => result.context("failed to remove the route for VIPs")?,
     }
+    ensure!(
+        !ending.is_stranded,
+        "the rules were removed, but the zone has not confirmed that the proxy left the mesh. Calls \
+         to this host's inbounds can fail until the zone is reachable again: run `higuma check`"
+    );
+
     let output = if existed { "removed" } else { "was not installed" };
-    Ok(Outcome { output: format!("transparent proxy {output}"), notes })
+    Ok(Outcome { output: format!("transparent proxy {output}"), notes: ending.notes })
 }
 
-/// Stops redirecting, so that the table can be removed. Returns notes for the operator.
-fn end_redirection(args: &UninstallArgs) -> Result<Vec<String>> {
+/// The result of [`end_redirection`].
+#[derive(Default)]
+struct Ending {
+    notes: Vec<String>,
+    /// Whether the proxy was in [`Stage::Stranded`].
+    is_stranded: bool,
+}
+
+/// Stops redirecting, so that the table can be removed.
+fn end_redirection(args: &UninstallArgs) -> Result<Ending> {
     let proxy_uid = if args.wait { Some(host::proxy_uid()?) } else { None };
+    let mut is_stranded = false;
     if let Some(uid) = proxy_uid {
         let left = Stage::Serving.wait_for_end(uid);
         left.context("the proxy is still in the mesh, so nothing was changed: stop it")?;
+        is_stranded = Stage::Stranded.is_announced(uid)?;
     }
     host::nft(&["-f", "-"], &rules::stop_redirecting())?;
 
     let mut notes = vec!["Applications now accept connections without mTLS.".to_owned()];
     if let Some(uid) = proxy_uid {
-        let exited = Stage::Draining.wait_for_end(uid);
+        let exited =
+            Stage::Draining.wait_for_end(uid).and_then(|()| Stage::Stranded.wait_for_end(uid));
         exited.context("redirection has ended, but the proxy still drains: repeat this command")?;
     } else {
         notes.push("Stop the proxy if it still runs.".to_owned());
@@ -313,7 +338,7 @@ fn end_redirection(args: &UninstallArgs) -> Result<Vec<String>> {
              tracking entries were not deleted: {error}"
         ));
     }
-    Ok(notes)
+    Ok(Ending { notes, is_stranded })
 }
 
 /// Returns whether systemd has the unit, and would run it in this network namespace.
@@ -402,7 +427,7 @@ pub(crate) enum Bypass {
     NoRules,
     #[error(
         "the redirect rules exclude its port: remove the inbound, or run `higuma install \
-         transparent-proxy` without that port in --exclude-inbound-ports"
+         transparent-proxy` without --no-inbound, and without that port in --exclude-inbound-ports"
     )]
     Excluded,
 }
@@ -437,7 +462,7 @@ async fn check_exempt(port: u16) -> Result<()> {
         _ => bail!(
             "the Dataplane uses transparent proxying, but the host does not redirect traffic to \
              user {uid}: run `higuma install transparent-proxy --proxy-user USER`, and this proxy \
-             as that user"
+             as that user. The firewall must accept loopback traffic, also from 240.0.0.0/4"
         ),
     }
 }

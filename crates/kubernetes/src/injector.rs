@@ -226,11 +226,21 @@ async fn inject(State(injector): State<Arc<Injector>>, review: Review) -> Review
                 patch.with_context(|| format!("namespace {home} has no ContainerPatch {name}"))?,
             );
         }
+
+        let control_plane = format!("{CONTROL_PLANE_SERVICE}.{home}.svc:5678");
+        let mut control_plane_ip = None;
+        if pod::has_own_resolver(&pod) {
+            let addresses = tokio::net::lookup_host(&control_plane).await;
+            let mut addresses = addresses.context("failed to resolve the control plane")?;
+            control_plane_ip = addresses.next().map(|address| address.ip());
+        }
+
         let injection = Injection {
             settings: sidecar,
             namespace,
             mesh: injector.namespace(namespace).await?.mesh,
-            control_plane: format!("{CONTROL_PLANE_SERVICE}.{home}.svc:5678"),
+            control_plane,
+            control_plane_ip,
             ca: ca.borrow().clone(),
             patches,
             // The API server makes it a random UUID.

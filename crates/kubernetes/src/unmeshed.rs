@@ -107,6 +107,10 @@ impl<'a> NamespaceView<'a> {
                     meshes.extend(meshes_by_tag.get(&tag).into_iter().flatten().cloned());
                     mixed_ports += usize::from(!meshes.is_empty());
                     Some(meshes)
+                } else if self.has_no_endpoints(name) && !meshes_by_tag.contains_key(&tag) {
+                    // Scaling to zero must not make the Service leave the mesh early.
+                    let meshes = self.recent_meshes(name, &stored, &tag);
+                    (!meshes.is_empty()).then_some(meshes)
                 } else {
                     self.meshes_after_move(name, &tag)
                 };
@@ -133,7 +137,7 @@ impl<'a> NamespaceView<'a> {
 
         let limit = MAX_ENDPOINTS.div_ceil(mixed_ports.max(1));
         for service in &mut services {
-            self.add_groups(service, limit);
+            self.add_groups(service, limit, |tag| meshes_by_tag.contains_key(tag));
             if service.endpoints.is_empty() && self.awaits_inbounds(service.name) {
                 self.keep_stored_endpoints(service);
             }
@@ -155,6 +159,11 @@ impl<'a> NamespaceView<'a> {
 
         let holders = vip.services.iter().filter(|(_, holder)| *holder == tag);
         holders.map(|(mesh, _)| mesh.clone()).collect()
+    }
+
+    fn has_no_endpoints(&self, service: &str) -> bool {
+        let slices = self.cluster.slices_of(self.namespace, service);
+        slices.iter().all(|slice| slice.pods.is_empty() && slice.addresses.is_empty())
     }
 
     /// Returns the pods with a proxy that are ready endpoints of a Service, with their names.
@@ -277,15 +286,23 @@ impl<'a> NamespaceView<'a> {
         endpoints
     }
 
-    /// Lists up to `limit` endpoints for each port that a mesh uses.
-    fn add_groups(&self, derived: &mut DerivedService<'_>, limit: usize) {
+    /// Lists up to `limit` endpoints for each port that a mesh uses. `has_inbounds` tells whether a proxy serves a tag.
+    fn add_groups(
+        &self,
+        derived: &mut DerivedService<'_>,
+        limit: usize,
+        has_inbounds: impl Fn(&str) -> bool,
+    ) {
         for (port, spec) in derived.service.ports.iter().zip(&mut derived.spec.ports) {
             let Some(unmeshed) = &mut spec.unmeshed else { continue };
             if unmeshed.meshes.is_empty() {
                 continue;
             }
 
-            if self.has_proxies {
+            // Excluding a port is how a Service keeps the fields that only Kubernetes honors.
+            let needs_kubernetes =
+                !derived.spec.ignored_fields.is_empty() && !has_inbounds(&spec.service);
+            if self.has_proxies && !needs_kubernetes {
                 unmeshed.groups = self.groups(&derived.endpoints, port, limit);
             } else {
                 // Kubernetes cannot select a meshed pod, so the choice is its own again.

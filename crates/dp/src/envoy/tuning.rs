@@ -31,6 +31,8 @@ pub(super) fn overlay(caps_rto: bool, enforcement: Enforcement) -> Value {
         runtime["envoy.reloadable_features.tcp_proxy_delay_route_selection"] = true.into();
         // In the same versions, an internal listener that closes a connection would reset it and discard unread data.
         runtime["envoy.reloadable_features.enable_send_rst_on_user_space_socket"] = false.into();
+        // So would passing on the reset with which a client closes a connection that has unread data.
+        runtime["envoy.reloadable_features.propagate_downstream_rst_to_upstream"] = false.into();
     }
 
     let layers =

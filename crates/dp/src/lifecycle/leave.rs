@@ -30,12 +30,14 @@ pub(super) struct LeaveRequest<'a> {
 }
 
 impl LeaveRequest<'_> {
-    /// Notifies the replica that serves the stream, falling back to the others. Failures are only
-    /// logged, because closing Envoy's stream eventually has the same effect.
-    pub(super) async fn send(&self, control_plane: &ControlPlane, first: Option<&str>) {
-        if timeout(LEAVE_TIMEOUT, self.try_replicas(control_plane, first)).await.is_err() {
+    /// Notifies the replica that serves the stream, falling back to the others. Returns whether one has
+    /// confirmed. Otherwise, closing Envoy's stream eventually has the same effect.
+    pub(super) async fn send(&self, control_plane: &ControlPlane, first: Option<&str>) -> bool {
+        let result = timeout(LEAVE_TIMEOUT, self.try_replicas(control_plane, first)).await;
+        if result.is_err() {
             tracing::warn!("leave request timed out after {LEAVE_TIMEOUT:?}; continuing shutdown");
         }
+        result == Ok(true)
     }
 
     /// Waits until Kuma's proxies no longer call this one. Its Envoy keeps serving them meanwhile.
@@ -63,7 +65,7 @@ impl LeaveRequest<'_> {
         }
     }
 
-    async fn try_replicas(&self, control_plane: &ControlPlane, first: Option<&str>) {
+    async fn try_replicas(&self, control_plane: &ControlPlane, first: Option<&str>) -> bool {
         let others = control_plane.addresses();
         let others = others.iter().map(String::as_str);
         for address in first.into_iter().chain(others.filter(|address| Some(*address) != first)) {
@@ -71,7 +73,7 @@ impl LeaveRequest<'_> {
                 Ok(response) if response.status.is_success() => {
                     tracing::info!(control_plane = address, "left the mesh");
                     control_plane.set_mirrored(flag(&response.body, "mirrored"));
-                    return;
+                    return true;
                 }
                 Ok(response) => {
                     let status = response.status.as_u16();
@@ -82,6 +84,7 @@ impl LeaveRequest<'_> {
                 }
             }
         }
+        false
     }
 }
 

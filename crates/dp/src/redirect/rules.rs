@@ -422,8 +422,12 @@ impl Rules {
             format!("meta skuid != {uid} th sport {ports} ct status dnat ct direction reply drop"),
         ];
 
-        let probe = format!("meta skuid {uid} ip daddr {INBOUND_PROBE_ADDRESS} tcp dport ");
-        rules.extend(set(&probe, &self.inbound.ports, " drop"));
+        let probe = format!("meta skuid {uid} ip daddr {INBOUND_PROBE_ADDRESS} meta l4proto tcp");
+        if self.redirects_inbound {
+            rules.extend(set(&format!("{probe} tcp dport "), &self.inbound.ports, " drop"));
+        } else {
+            rules.push(format!("{probe} drop"));
+        }
         rules.push(format!("ip daddr {VIPS} meta l4proto tcp {reject}"));
         rules
     }

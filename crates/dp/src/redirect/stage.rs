@@ -23,6 +23,8 @@ pub(crate) enum Stage {
     Serving,
     /// The proxy has left the mesh, and exits after its drain time.
     Draining,
+    /// Like `Draining`, but no replica of the zone has confirmed the departure, so other proxies may keep calling.
+    Stranded,
 }
 
 impl Stage {
@@ -30,6 +32,7 @@ impl Stage {
         match self {
             Self::Serving => Ipv4Addr::new(127, 150, 6, 1),
             Self::Draining => Ipv4Addr::new(127, 150, 6, 2),
+            Self::Stranded => Ipv4Addr::new(127, 150, 6, 3),
         }
     }
 

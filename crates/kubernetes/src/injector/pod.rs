@@ -1,5 +1,7 @@
 //! The changes that put a pod into the mesh. Performs no I/O.
 
+use std::net::IpAddr;
+
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args;
 use higuma_model::spec::TransparentProxying;
@@ -31,6 +33,7 @@ pub(super) const CA_ANNOTATION: &str = "higuma.io/control-plane-ca";
 pub(super) const DATAPLANE_ANNOTATION: &str = "higuma.io/dataplane";
 
 pub(super) const CONTAINER_PATCHES: &str = "kuma.io/container-patches";
+const EXCLUDE_OUTBOUND_PORTS: &str = "traffic.kuma.io/exclude-outbound-ports";
 const ENV_VARS: &str = "kuma.io/sidecar-env-vars";
 const PROBE_PROXY_PORT: &str = "kuma.io/application-probe-proxy-port";
 const BUILTIN_DNS: &str = "kuma.io/builtin-dns";
@@ -49,7 +52,7 @@ const ANY: Check = (|_| true, "");
 const ANNOTATIONS: [(&str, Check, &str); 24] = [
     (GATEWAY, (|it| it == "provided" || switch(it).is_some(), "enabled or provided"), ""),
     (EXCLUDE_INBOUND_PORTS, PORTS, ""),
-    ("traffic.kuma.io/exclude-outbound-ports", PORTS, "HIGUMA_EXCLUDE_OUTBOUND_PORTS"),
+    (EXCLUDE_OUTBOUND_PORTS, PORTS, "HIGUMA_EXCLUDE_OUTBOUND_PORTS"),
     ("traffic.kuma.io/exclude-inbound-ips", NETWORKS, "HIGUMA_EXCLUDE_INBOUND_NETWORKS"),
     ("traffic.kuma.io/exclude-outbound-ips", NETWORKS, "HIGUMA_EXCLUDE_OUTBOUND_NETWORKS"),
     (
@@ -107,7 +110,7 @@ fn is_port_range(text: &str) -> bool {
 }
 
 fn is_network(text: &str) -> bool {
-    text.parse::<ipnet::IpNet>().is_ok() || text.parse::<std::net::IpAddr>().is_ok()
+    text.parse::<ipnet::IpNet>().is_ok() || text.parse::<IpAddr>().is_ok()
 }
 
 fn are_variables(list: &str) -> bool {
@@ -165,6 +168,8 @@ pub(crate) struct Injection<'a> {
     pub(crate) mesh: Option<String>,
     /// The zone's address, as `HOST:PORT`.
     pub(crate) control_plane: String,
+    /// The address of that host, for a pod that [cannot resolve it](has_own_resolver).
+    pub(crate) control_plane_ip: Option<IpAddr>,
     pub(crate) ca: String,
     /// The ContainerPatches that the pod names.
     pub(crate) patches: Vec<Value>,
@@ -178,6 +183,11 @@ fn annotation<'a>(pod: &'a Value, name: &str) -> &'a str {
 
 fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
     items(&pod["spec"]["initContainers"]).iter().chain(items(&pod["spec"]["containers"]))
+}
+
+/// Returns whether a pod may lack the cluster's DNS server or its search domains.
+pub(super) fn has_own_resolver(pod: &Value) -> bool {
+    matches!(text(&pod["spec"]["dnsPolicy"]), "Default" | "None")
 }
 
 /// Rejects a container that declares the user whose traffic is not redirected.
@@ -211,6 +221,13 @@ pub(super) fn check_annotations(pod: &Value) -> Result<Vec<String>> {
             None => {}
         }
     }
+
+    let excludes_dns = split(annotation(pod, EXCLUDE_OUTBOUND_PORTS)).any(|port| port == "53");
+    ensure!(
+        !excludes_dns || switch(annotation(pod, BUILTIN_DNS)) == Some(false),
+        "annotation {EXCLUDE_OUTBOUND_PORTS} does not apply to DNS: disable {BUILTIN_DNS} instead"
+    );
+
     let backends = reachable_backends(annotation(pod, REACHABLE_BACKENDS));
     backends.map_err(|reason| anyhow!("annotation {REACHABLE_BACKENDS}: {reason}"))?;
     Ok(warnings)
@@ -279,8 +296,18 @@ impl Injection<'_> {
         pod["spec"]["initContainers"] = added.into_iter().chain(own).collect();
         let volumes = items(&original["spec"]["volumes"]).iter().cloned();
         pod["spec"]["volumes"] = volumes.chain(self.volumes()).collect();
+        self.add_host_alias(&mut pod["spec"]);
         self.set_metadata(&mut pod["metadata"]);
         Ok((pod, warnings))
+    }
+
+    fn add_host_alias(&self, spec: &mut Value) {
+        let Some(ip) = self.control_plane_ip else { return };
+        let Some((host, _)) = self.control_plane.rsplit_once(':') else { return };
+
+        let mut aliases = items(&spec["hostAliases"]).to_vec();
+        aliases.push(json!({"ip": ip, "hostnames": [host]}));
+        spec["hostAliases"] = aliases.into();
     }
 
     fn set_metadata(&self, metadata: &mut Value) {

@@ -55,7 +55,7 @@ pub(super) fn rewrite(
         for container in containers.into_iter().flatten() {
             let ports = items(&container["ports"]).to_vec();
             ensure!(
-                ports.iter().all(|it| it["containerPort"] != agent_port),
+                ports.iter().all(|it| it["containerPort"] != agent_port || it["protocol"] == "UDP"),
                 "the sidecar needs port {agent_port}: choose another with the annotation \
                  kuma.io/application-probe-proxy-port"
             );

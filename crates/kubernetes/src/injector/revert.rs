@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::cni;
 use super::pod::{CA_ANNOTATION, DATAPLANE_ANNOTATION, INIT, SIDECAR};
 use super::probes::{HANDLERS, MAX_HOOK_SECONDS, PROBE_PORT};
+use crate::CONTROL_PLANE_SERVICE;
 use crate::api::{items, text};
 use crate::dataplane::PROXY_LABEL;
 
@@ -46,6 +47,7 @@ pub(super) fn without_injection(pod: &Value) -> Value {
     let annotations = ["kuma.io/sidecar-injected", CA_ANNOTATION, DATAPLANE_ANNOTATION];
     remove_keys(&mut pod, "/metadata/annotations", &annotations);
 
+    remove_host_alias(&mut pod);
     restore_grace_period(&mut pod);
     for list in ["/spec/initContainers", "/spec/containers"] {
         let containers = pod.pointer_mut(list).and_then(Value::as_array_mut);
@@ -54,6 +56,14 @@ pub(super) fn without_injection(pod: &Value) -> Value {
         }
     }
     pod
+}
+
+/// Removes the control plane's address, which may be that of another cluster.
+fn remove_host_alias(pod: &mut Value) {
+    let prefix = format!("{CONTROL_PLANE_SERVICE}.");
+    if let Some(aliases) = pod.pointer_mut("/spec/hostAliases").and_then(Value::as_array_mut) {
+        aliases.retain(|alias| !text(&alias["hostnames"][0]).starts_with(&prefix));
+    }
 }
 
 /// Takes back the time that was added for the drain hook, whose timeout is half of the original period.

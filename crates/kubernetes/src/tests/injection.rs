@@ -19,7 +19,9 @@ fn inject(changes: &Value, container: &Value) -> anyhow::Result<(Value, Vec<Stri
     };
     let (mesh, control_plane, ca, patches) = Default::default();
     let (namespace, secret) = ("shop", "secret");
-    Injection { settings, namespace, mesh, control_plane, ca, patches, secret }.apply(&pod)
+    let control_plane_ip = None;
+    Injection { settings, namespace, mesh, control_plane, control_plane_ip, ca, patches, secret }
+        .apply(&pod)
 }
 
 fn annotated(name: &str, value: &str) -> Value {

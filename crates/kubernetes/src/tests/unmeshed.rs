@@ -58,8 +58,18 @@ fn endpoints_are_listed_from_the_first_proxy_until_the_host_name_expires() {
     let vip = stored(&Document::parse(vip).unwrap(), Owner::zone("east"));
     let joined = stored(&joined, Owner::zone("east"));
     let plain = mixed_cluster(&[plain_pod()]);
-    let left = cluster_service(&mut desired, &plain, &[joined.clone(), vip]);
+    let store = [joined.clone(), vip];
+    let left = cluster_service(&mut desired, &plain, &store);
     assert_eq!(unmeshed(&left)["groups"][0]["ready"], json!(["10.96.0.7:80"]));
+
+    let scaled_to_zero = Cluster { pods: table(&[]), slices: table(&[]), ..cluster() };
+    assert_eq!(cluster_service(&mut desired, &scaled_to_zero, &store), left);
+
+    let mut local = service();
+    local["spec"]["internalTrafficPolicy"] = "Local".into();
+    let local = Cluster { services: table(&[local]), ..mixed };
+    let excluded = cluster_service(&mut desired, &local, &store);
+    assert_eq!(unmeshed(&excluded), unmeshed(&left));
 
     assert_eq!(cluster_service(&mut desired, &plain, &[joined]), outside);
 }

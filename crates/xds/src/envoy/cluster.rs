@@ -74,14 +74,7 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
             .collect(),
         connection_pool_per_downstream_connection: plan.http.is_some_and(|pool| pool.is_per_client),
         transport_socket: plan.tls.as_ref().map(tls::upstream),
-        upstream_bind_config: plan.source.map(|ip| core::BindConfig {
-            source_address: Some(core::SocketAddress {
-                address: ip.to_string(),
-                port_specifier: Some(core::socket_address::PortSpecifier::PortValue(0)),
-                ..Default::default()
-            }),
-            ..Default::default()
-        }),
+        upstream_bind_config: bind_config(plan),
         ..Default::default()
     };
     if plan.includes_unmeshed && plan.tls.is_some() {
@@ -101,6 +94,29 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
         ..References::default()
     };
     (plan.name.clone(), finish_cluster(cluster, refs))
+}
+
+fn bind_config(plan: &ClusterPlan) -> Option<core::BindConfig> {
+    const IPPROTO_TCP: i64 = 6;
+    const TCP_NODELAY: i64 = 1;
+
+    let source_address = plan.source.map(|ip| core::SocketAddress {
+        address: ip.to_string(),
+        port_specifier: Some(core::socket_address::PortSpecifier::PortValue(0)),
+        ..Default::default()
+    });
+    let mut config = core::BindConfig { source_address, ..Default::default() };
+
+    // Any option replaces those of the agent's bootstrap, which give up on a silent peer after 15 s. Envoy sets this one anyway.
+    if plan.is_passthrough && plan.source.is_none() {
+        config.socket_options.push(core::SocketOption {
+            level: IPPROTO_TCP,
+            name: TCP_NODELAY,
+            value: Some(core::socket_option::Value::IntValue(1)),
+            ..Default::default()
+        });
+    }
+    (config != core::BindConfig::default()).then_some(config)
 }
 
 /// Encodes a cluster. At an egress, its version ends with a hash of its servers, which Envoy reports when it reconnects.

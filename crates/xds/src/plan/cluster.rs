@@ -59,6 +59,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) panic: Option<Panic>,
     /// Whether the peers are proxies, whose loss must be noticed within seconds.
     pub(crate) probes_peers: bool,
+    /// Whether its connections replace the application's own, and so must outlast the same network outages.
+    pub(crate) is_passthrough: bool,
     /// Whether its endpoints can include unmeshed ones, to which `tls` does not apply.
     pub(crate) includes_unmeshed: bool,
 }
@@ -155,6 +157,7 @@ impl ClusterPlan {
             name: name.clone(),
             stat_name: names::stat(name),
             probes_peers: discovery == Discovery::Eds,
+            is_passthrough: false,
             includes_unmeshed: false,
             discovery,
             mesh: None,
@@ -225,11 +228,8 @@ impl ClusterPlan {
 
     /// Returns a cluster that connects to the original destination of a redirected connection.
     pub(super) fn original_destination(name: &Arc<str>) -> Self {
-        Self::new(
-            name,
-            Discovery::OriginalDestination,
-            &ClusterSettings::new(PASSTHROUGH_CONNECT_TIMEOUT, Limit::Never),
-        )
+        let settings = ClusterSettings::new(PASSTHROUGH_CONNECT_TIMEOUT, Limit::Never);
+        Self { is_passthrough: true, ..Self::new(name, Discovery::OriginalDestination, &settings) }
     }
 
     /// Returns the cluster for an allowed destination outside the mesh. The proxy resolves an exact name

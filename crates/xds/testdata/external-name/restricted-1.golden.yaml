@@ -61,6 +61,11 @@ clusters:
     lbPolicy: CLUSTER_PROVIDED
     name: meshpassthrough:tcp
     type: ORIGINAL_DST
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
@@ -94,6 +99,11 @@ clusters:
           typedConfig:
             "@type": type.googleapis.com/envoy.extensions.transport_sockets.raw_buffer.v3.RawBuffer
     type: STATIC
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
   "outbound:passthrough:name":
     altStatName: outbound_passthrough_name
     circuitBreakers:
@@ -116,6 +126,11 @@ clusters:
     connectTimeout: 127s
     lbPolicy: CLUSTER_PROVIDED
     name: outbound:passthrough:name
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30

@@ -88,6 +88,7 @@ serve_applications() {
     socat -t 5 UDP-RECVFROM:7001,fork EXEC:'head -n 1' &
     has_all_rows || return 0
 
+    socat TCP-LISTEN:7003,fork,backlog=64 SYSTEM:'head -c 1 >/dev/null; echo done',nofork &
     mkdir /run/mariadb
     mariadbd --no-defaults --user root --datadir /run/mariadb --socket /run/mariadb/socket \
         --skip-grant-tables --skip-name-resolve --skip-innodb --default-storage-engine MyISAM &
@@ -101,7 +102,7 @@ wait_for_applications() {
     await is_listening 53 6379 7000 7002 8080 8090
     has_all_rows || return 0
 
-    await is_listening 3306 8443
+    await is_listening 3306 7003 8443
     await etcdctl put first 1
     await psql -h 127.0.0.1 -c ''
 }

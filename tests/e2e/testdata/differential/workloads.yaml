@@ -84,6 +84,24 @@
   call: seq -f 'SET key %g' 1000 | redis-cli -h redis.$DOMAIN --pipe | tail -n 1
   expect: 'errors: 0, replies: 1000'
 
+# Closing with an unread reply resets the connection.
+- name: redis-without-reading
+  pace: once
+  setup: |
+    increment() { # key
+        printf 'PING\r\n' >&3
+        read -r -N 1 _ <&3
+        printf 'INCR %s\r\n' $1 >&3
+    }
+    has_all() { # key
+        [ "$(redis-cli -h redis.$DOMAIN get $1)" = 40 ]
+    }
+  call: |
+    local key=$SRANDOM
+    for _ in {1..40}; do increment $key 3<>/dev/tcp/redis.$DOMAIN/6379; done
+    await has_all $key && echo all
+  expect: all
+
 - name: redis-blocking
   call: redis-cli -h redis.$DOMAIN --no-raw blpop empty 1
   expect: (nil)
@@ -343,6 +361,36 @@
     output: failed
     remedy: Have it retry those or check health over HTTP, or give it a port that `--exclude-inbound-ports` lists.
     remedied: http --fail --resolve both:8093:$SERVER,$OUTSIDE both:8093
+
+- name: server-closes-with-unread-data
+  pace: once
+  setup: |
+    ask() { # request
+        local reply
+        printf %s $1 >&3 && read -r -t 20 reply <&3 && [ "$reply" = done ]
+    }
+    replies() { # request
+        for _ in {1..40}; do
+            ask $1 2>/dev/null 3<>/dev/tcp/hasty.$DOMAIN/7003 || { echo some; return; }
+        done
+        echo all
+    }
+  call: replies long
+  expect: all
+  difference:
+    description: A server that closes a TCP connection without reading the whole request resets it. The proxy can then discard its reply.
+    output: some
+    remedy: Have the server read the request before it closes, or exclude its port.
+    remedied: replies 1
+
+- name: http-2-on-http-port
+  call: http --http2-prior-knowledge --fail h2-as-http.$DOMAIN:8096 2>/dev/null || echo failed
+  expect: hello
+  difference:
+    description: A port that is declared as `http` gets all requests as HTTP/1.1, so gRPC fails on it.
+    output: failed
+    remedy: Declare it as `grpc` or `http2`.
+    remedied: http --http2-prior-knowledge h2.$DOMAIN:8082
 
 - name: client-address
   sample: true

@@ -305,11 +305,15 @@ async fn check_discovery(cluster: &Cluster) -> Result<()> {
 
 async fn check_injection(cluster: &Cluster) -> Result<()> {
     cluster.sh("kubectl -n shop get pods -l app=web -o yaml").ok().await?.assert_stdout("321Mi");
-    let container = json!({"name": "app", "image": IMAGE, "command": ["wget", "-qO-", "api"],
+    let api = "api.shop.svc.cluster.local";
+    let container = json!({"name": "app", "image": IMAGE, "command": ["wget", "-qO-", api],
         "securityContext": without_net_raw()});
     let metadata = json!({"labels": {"role": "client"},
         "annotations": {"kuma.io/virtual-probes": "enabled", "kuma.io/sidecar-drain-time": "0s"}});
-    let template = json!({"metadata": metadata, "spec": {"restartPolicy": "Never", "containers": [container]}});
+    // Without search domains, the control plane's name does not resolve.
+    let spec = json!({"restartPolicy": "Never", "containers": [container],
+        "dnsPolicy": "None", "dnsConfig": {"nameservers": ["10.202.0.10"]}});
+    let template = json!({"metadata": metadata, "spec": spec});
     let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "once"},
         "spec": {"backoffLimit": 0, "template": template}});
     let applied = cluster.sh("kubectl -n shop apply -f -").stdin(&job.to_string()).ok().await?;

@@ -7,6 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::instance;
 use crate::support::wait_eq;
+use crate::support::{ExecExt as _, assert_omits};
 
 const INSTALL: &str = "install transparent-proxy --proxy-user 5678";
 
@@ -256,4 +257,24 @@ fn mesh_with_mode(mode: &str) -> String {
     let backend = json!({"name": "ca", "type": "builtin", "mode": mode});
     let mtls = json!({"enabledBackend": "ca", "backends": [backend]});
     json!({"type": "Mesh", "name": "default", "mtls": mtls}).to_string()
+}
+
+#[tokio::test]
+async fn uninstall_fails_if_the_zone_has_not_seen_the_proxy_leave() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    let web = Workload::new("web").transparent();
+    let settings = Settings::new().flag("--drain-time", "15s");
+    let topology =
+        Topology::new().zone("solo", 1).workload("solo", web).configure("web-dp", settings);
+    let lab = Lab::namespaces(topology).await?;
+
+    lab.stop("remote-solo").await?;
+    lab.signal("web-dp", Signal::TERM)?;
+    let uninstall = lab.cli_on("web", "uninstall transparent-proxy --wait");
+    uninstall.fails(1, "the zone has not confirmed").await?;
+    assert_eq!(lab.wait_exit("web-dp").await?, Some(0));
+
+    let tables = lab.exec("web", "nft").args(["list", "tables"]).ok().await?;
+    assert_omits(&tables.stdout, "higuma");
+    lab.finish()
 }
