@@ -389,6 +389,16 @@ fn have_same_service_port(first: &Tags, second: &Tags) -> bool {
     [SERVICE_NAME_TAG, SERVICE_PORT_TAG].iter().all(|tag| first.get(*tag) == second.get(*tag))
 }
 
+/// Returns the port of the ready inbound that serves a port of a Service.
+fn stored_port(inbounds: &[Inbound], service: &str, service_port: u16) -> Option<u16> {
+    let tags = Tags::from([
+        (SERVICE_NAME_TAG.to_owned(), service.to_owned()),
+        (SERVICE_PORT_TAG.to_owned(), service_port.to_string()),
+    ]);
+    let mut ready = inbounds.iter().filter(|inbound| inbound.is_ready());
+    ready.find(|inbound| have_same_service_port(&inbound.tags, &tags)).map(|inbound| inbound.port)
+}
+
 impl Builder<'_> {
     fn annotation(&self, name: &str) -> &str {
         self.pod.annotation(name)
@@ -494,19 +504,25 @@ impl Builder<'_> {
 
             let has_selector = !service.selector.is_empty();
             let is_selected = service.selects(pod);
-            let is_leaving = pod.is_terminating || !is_selected;
+            if has_selector && !is_selected && !published.contains(&**name) {
+                continue;
+            }
+
+            let mut slices = cluster.slices_of(namespace, name);
+            slices.retain(|slice| slice.state_of(&identity.name, pod).is_some());
+            let is_member = if has_selector { is_selected } else { !slices.is_empty() };
+
+            let is_leaving = pod.is_terminating || !is_member;
             let awaits = is_leaving
                 && pod.is_ready
                 && published.contains(&**name)
                 && awaits_replacement(cluster, snapshot, namespace, pod.mesh(), name, service);
             self.is_waiting |= awaits;
             let is_retained = awaits && progress != Progress::Overdue;
-            if has_selector && !is_selected && !is_retained {
+            if !is_member && !is_retained {
                 continue;
             }
 
-            let mut slices = cluster.slices_of(namespace, name);
-            slices.retain(|slice| slice.state_of(&identity.name, pod).is_some());
             let is_listed_ready = slices
                 .iter()
                 .any(|slice| slice.state_of(&identity.name, pod) == Some(EndpointState::Ready));
@@ -517,8 +533,10 @@ impl Builder<'_> {
             for of in &service.ports {
                 let target = if has_selector {
                     self.target_port(&of.target)
-                } else {
+                } else if is_member {
                     slices.iter().find_map(|slice| slice.ports.get(&of.name).copied())
+                } else {
+                    stored_port(&stored, name, of.port)
                 };
                 let Some(port) = target else { continue };
                 if excluded.iter().any(|range| range.contains(&port)) {
@@ -543,7 +561,7 @@ impl Builder<'_> {
                 let is_unchanged = |inbound: &Inbound| {
                     have_same_service_port(&inbound.tags, &tags) && self.has_same_labels()
                 };
-                if has_selector && !is_selected && !stored.iter().any(is_unchanged) {
+                if !is_member && !stored.iter().any(is_unchanged) {
                     tags.remove(SERVICE_PORT_TAG);
                 }
 

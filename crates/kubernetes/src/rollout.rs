@@ -2,7 +2,7 @@
 //!
 //! A Deployment deletes the old pod as soon as the new one is ready. Each pod's Dataplane is written by
 //! the replica that it is connected to, so the old one could become unready first and leave the
-//! service without endpoints. The same applies to a changed selector, and to a new pod without a proxy, which
+//! service without endpoints. The same applies to a changed selector or EndpointSlice, and to a new pod without a proxy, which
 //! the leader writes.
 
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use higuma_model::{Key, Kind, Resource, Snapshot};
 
 use crate::cluster::Cluster;
 use crate::dataplane::SERVICE_NAME_TAG;
-use crate::objects::Service;
+use crate::objects::{EndpointState, Service};
 use crate::unmeshed::stored_service;
 
 /// Returns the names of the Services for which a stored Dataplane gets traffic.
@@ -36,10 +36,15 @@ pub(crate) fn awaits_replacement(
     name: &str,
     service: &Service,
 ) -> bool {
+    let slices =
+        if service.selector.is_empty() { cluster.slices_of(namespace, name) } else { Vec::new() };
+
     let mut has_meshed_replacement = false;
     let mut has_unmeshed_replacement = false;
     for (pod_name, pod) in cluster.pods.find(namespace, String::new()) {
-        if !pod.is_ready || pod.is_terminating || !service.selects(pod) {
+        let is_listed =
+            slices.iter().any(|slice| slice.state_of(pod_name, pod) == Some(EndpointState::Ready));
+        if !pod.is_ready || pod.is_terminating || !(is_listed || service.selects(pod)) {
             continue;
         }
 

@@ -48,8 +48,13 @@ const SERVERS_SEPARATOR: char = '@';
 const SOCKET_MATCH_NAMESPACE: &str = "envoy.transport_socket_match";
 
 pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
-    let keepalive =
-        if plan.probes_peers { protocol::proxy_keepalive() } else { protocol::keepalive() };
+    let keepalive = if plan.probes_peers {
+        protocol::proxy_keepalive()
+    } else if is_application(plan) {
+        protocol::keepalive()
+    } else {
+        protocol::outside_keepalive()
+    };
     let mut cluster = pb::Cluster {
         name: plan.name.to_string(),
         alt_stat_name: if *plan.stat_name == *plan.name {

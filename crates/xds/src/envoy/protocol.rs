@@ -36,6 +36,7 @@ const PROXY_PROBES: u32 = 6;
 const KEEPALIVE_IDLE_SECONDS: u32 = 300;
 const KEEPALIVE_PROBE_SECONDS: u32 = 30;
 const KEEPALIVE_PROBES: u32 = 4;
+const OUTSIDE_PROBES: u32 = 11;
 
 /// Allowed HTTP/1.1 upgrades: WebSocket and the protocols of container runtimes. Envoy forwards
 /// only upgrades that are listed by name.
@@ -111,6 +112,16 @@ pub(super) fn keepalive() -> Option<pb::TcpKeepalive> {
         keepalive_time: uint32(KEEPALIVE_IDLE_SECONDS),
         keepalive_interval: uint32(KEEPALIVE_PROBE_SECONDS),
         keepalive_probes: uint32(KEEPALIVE_PROBES),
+    })
+}
+
+/// Replaces the application's own probes to a server outside the mesh, which the proxy cannot see. It keeps a connection
+/// open through a NAT gateway, and outlasts an outage of five minutes.
+pub(super) fn outside_keepalive() -> Option<pb::TcpKeepalive> {
+    Some(pb::TcpKeepalive {
+        keepalive_time: uint32(KEEPALIVE_PROBE_SECONDS),
+        keepalive_interval: uint32(KEEPALIVE_PROBE_SECONDS),
+        keepalive_probes: uint32(OUTSIDE_PROBES),
     })
 }
 

@@ -146,8 +146,8 @@ clusters:
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveProbes: 11
+        keepaliveTime: 30
     waitForWarmOnInit: false
 endpoints:
   api:

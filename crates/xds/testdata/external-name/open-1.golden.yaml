@@ -47,8 +47,8 @@ clusters:
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveProbes: 11
+        keepaliveTime: 30
   "outbound:passthrough:ipv4":
     altStatName: outbound_passthrough_ipv4
     circuitBreakers:
@@ -69,8 +69,8 @@ clusters:
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveProbes: 11
+        keepaliveTime: 30
   "outbound:passthrough:name":
     altStatName: outbound_passthrough_name
     circuitBreakers:
@@ -101,8 +101,8 @@ clusters:
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveProbes: 11
+        keepaliveTime: 30
   pay:
     circuitBreakers:
       thresholds:
@@ -141,8 +141,8 @@ clusters:
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveProbes: 11
+        keepaliveTime: 30
     waitForWarmOnInit: false
 listeners:
   "inbound:0.0.0.0:15006":

@@ -47,8 +47,8 @@ clusters:
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveProbes: 11
+        keepaliveTime: 30
   "meshpassthrough:tcp":
     altStatName: meshpassthrough_tcp
     circuitBreakers:
@@ -69,8 +69,8 @@ clusters:
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveProbes: 11
+        keepaliveTime: 30
   "outbound:inspection:ipv4":
     altStatName: outbound_inspection_ipv4
     circuitBreakers:
@@ -134,8 +134,8 @@ clusters:
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveProbes: 11
+        keepaliveTime: 30
   pay:
     circuitBreakers:
       thresholds:
@@ -174,8 +174,8 @@ clusters:
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveProbes: 11
+        keepaliveTime: 30
     waitForWarmOnInit: false
 listeners:
   "inbound:0.0.0.0:15006":

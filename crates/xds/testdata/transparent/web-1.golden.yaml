@@ -213,8 +213,8 @@ clusters:
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveProbes: 11
+        keepaliveTime: 30
   "outbound:passthrough:ipv6":
     altStatName: outbound_passthrough_ipv6
     circuitBreakers:
@@ -235,8 +235,8 @@ clusters:
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveProbes: 11
+        keepaliveTime: 30
 endpoints:
   "MeshMultiZoneService/any:8080":
     clusterName: MeshMultiZoneService/any:8080

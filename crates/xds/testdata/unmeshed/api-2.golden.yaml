@@ -212,8 +212,8 @@ clusters:
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveProbes: 11
+        keepaliveTime: 30
 endpoints:
   api_shop_svc_80:
     clusterName: api_shop_svc_80

@@ -88,7 +88,10 @@ serve_applications() {
     socat -t 5 UDP-RECVFROM:7001,fork EXEC:'head -n 1' &
     has_all_rows || return 0
 
-    socat TCP-LISTEN:7003,fork,backlog=64 SYSTEM:'head -c 1 >/dev/null; echo done',nofork &
+    socat TCP-LISTEN:7003,fork,backlog=64 SYSTEM:'dd bs=1 count=1 >/dev/null 2>&1; echo done',nofork &
+    for port in 7004 7005; do
+        socat "TCP-LISTEN:$port,fork,backlog=64" EXEC:"bash $DATA/repeat-header.sh" &
+    done
     mkdir /run/mariadb
     mariadbd --no-defaults --user root --datadir /run/mariadb --socket /run/mariadb/socket \
         --skip-grant-tables --skip-name-resolve --skip-innodb --default-storage-engine MyISAM &
@@ -102,7 +105,7 @@ wait_for_applications() {
     await is_listening 53 6379 7000 7002 8080 8090
     has_all_rows || return 0
 
-    await is_listening 3306 7003 8443
+    await is_listening 3306 7003 7004 7005 8443
     await etcdctl put first 1
     await psql -h 127.0.0.1 -c ''
 }
@@ -121,6 +124,10 @@ start_outside() {
         ip address add "$address" dev lo
         iptables -A INPUT -d "$address" -p tcp -j REJECT --reject-with tcp-reset
     done
+
+    # This port completes a handshake, and is then silent.
+    iptables -I INPUT -p tcp --dport 8097 -j DROP
+    iptables -I INPUT -p tcp --dport 8097 --syn -j ACCEPT
 
     if has_all_rows; then
         openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=server \

@@ -48,6 +48,7 @@ json.dump(pod, sys.stdout)' >/run/backup.json
 # Calls a Service from a new pod, then deletes the pod.
 call_from() { # pod
     kubectl -n clients wait "pod/$1" --for jsonpath='{.status.phase}'=Running --timeout 120s >/dev/null &&
-        kubectl -n clients exec "$1" --container app -- curl -sS --max-time 20 "web.$DOMAIN:8080"
+        kubectl -n clients exec "$1" --container app -- curl -sS --max-time 20 "web.$DOMAIN:8080" 2>&1 |
+        grep -v 'Unknown stream id' # kubectl logs this about a stream that carries no output.
     kubectl -n clients delete pod "$1" --now >/dev/null
 }

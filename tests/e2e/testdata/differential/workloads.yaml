@@ -330,7 +330,7 @@
   difference:
     description: >-
       The proxy accepts a connection before it connects to the destination, and closes it if that fails. A client with several
-      servers, such as `psql -h A,B`, therefore does not try the next one. This shows only during a failover.
+      servers, such as `psql -h A,B`, therefore does not try the next one during a failover.
     output: failed
     remedy: >-
       Exclude the ports of servers outside the mesh, with `--exclude-outbound-ports` or the annotation
@@ -361,6 +361,54 @@
     output: failed
     remedy: Have it retry those or check health over HTTP, or give it a port that `--exclude-inbound-ports` lists.
     remedied: http --fail --resolve both:8093:$SERVER,$OUTSIDE both:8093
+
+- name: wait-for-port
+  call: (exec 3<>/dev/tcp/$REFUSING/8080) 2>/dev/null && echo open || echo closed
+  expect: closed
+  difference:
+    description: A script that waits for a dependency by connecting to its port, as `nc -z` does, therefore ends at once.
+    output: open
+    remedy: Wait for a response instead, as `curl` and `pg_isready` do.
+    remedied: http $REFUSING:8080 2>/dev/null && echo open || echo closed
+
+- name: tcp-keepalive
+  pace: once
+  setup: |
+    await_timeout() { # host
+        timeout 15 socat -u TCP:$1:8097,keepalive,keepidle=1,keepintvl=1,keepcnt=1 - 2>/dev/null
+        if [ $? = 124 ]; then echo waiting; else echo noticed; fi
+    }
+  call: await_timeout $OUTSIDE
+  expect: noticed
+  difference:
+    description: An application's TCP keepalive reaches only its proxy, which sends [its own probes](envoy-defaults.md#changed-defaults).
+    output: waiting
+    remedy: Use the protocol's own timeouts or pings, or exclude the destination.
+    remedied: await_timeout $EXCLUDED
+
+- name: shared-connections
+  setup: |
+    count_connections() { # address
+        for _ in {1..8}; do http $1/requests; done | grep -qvx 1 && echo shared || echo own
+    }
+  call: count_connections web.$DOMAIN:8080
+  expect: own
+  difference:
+    description: >-
+      The requests of all callers share the connections to an HTTP port. **With NTLM or Negotiate, which authenticate a connection, a caller
+      can act as another.** A server that handles one connection at a time hangs, and a POST fails if the server closes its connection just then.
+    output: shared
+    remedy: Declare the port's protocol as `tcp`.
+    remedied: count_connections raw.$DOMAIN:8081
+
+- name: malformed-response
+  call: or_failed http --fail sloppy.$DOMAIN:7004
+  expect: hello
+  difference:
+    description: A response becomes a 502 if it violates HTTP in a way that clients tolerate, such as a repeated `Content-Length` or a 204 with a body.
+    output: failed
+    remedy: Correct the response, or declare the port's protocol as `tcp`.
+    remedied: http --fail sloppy-tcp.$DOMAIN:7005
 
 - name: server-closes-with-unread-data
   pace: once

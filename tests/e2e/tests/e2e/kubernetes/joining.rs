@@ -331,7 +331,44 @@ async fn check_edited_service(namespace: &Namespace<'_>, clients: &Clients) -> R
     // Only the connection from before the switch still reaches this pod.
     open.wait_for("open", "blue-pod", 10).await?;
     open.finish().await?;
+
+    check_own_endpoints(namespace, clients).await?;
     namespace.delete().await
+}
+
+/// Switches a Service without a selector between the pods `blue` and `green`, as a database's operator does.
+async fn check_own_endpoints(namespace: &Namespace<'_>, clients: &Clients) -> Result<()> {
+    let apply = async |object: Value| {
+        let command = format!("kubectl -n {} apply -f -", namespace.name);
+        namespace.cluster.sh(&command).stdin(&object.to_string()).ok().await
+    };
+    let switch_to = async |app: &str| {
+        let get = format!("get pods -l app={app} -o jsonpath={{..podIP}}");
+        let address = namespace.kubectl(&get).await?;
+        let slice = json!({
+            "apiVersion": "discovery.k8s.io/v1",
+            "kind": "EndpointSlice",
+            "metadata": {"name": "leader", "labels": {"kubernetes.io/service-name": "leader"}},
+            "addressType": "IPv4",
+            "ports": [{"name": "", "port": 8080}],
+            "endpoints": [{"addresses": [address.trim()]}],
+        });
+        apply(slice).await
+    };
+
+    let mut leader = service("leader");
+    leader["spec"] = json!({"ports": [{"port": TCP_PORT}]});
+    apply(leader).await?;
+    switch_to("blue").await?;
+
+    let endpoint = clients.meshed.endpoint((namespace.cluster_ip("leader").await?, TCP_PORT));
+    eventually("the Service responds", || async { endpoint.get("/").await?.ok() }).await?;
+    let load = Load::start_connections_at("new", &endpoint);
+    for app in ["green", "blue", "green"] {
+        switch_to(app).await?;
+        load.wait_for("new", &format!("{app}-pod"), 20).await?;
+    }
+    load.finish().await.map(drop)
 }
 
 async fn apply(cluster: &Cluster, namespace: &str, kind: &str, spec: Value) -> Result<()> {
