@@ -11,6 +11,8 @@ use higuma_serve::{LogRateLimiter, Metrics, Tasks};
 use rustix::net::netdevice::name_to_index;
 use tokio::sync::watch;
 
+use crate::health::is_listening;
+
 const DNS_PORT: u16 = 53;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const MAX_RESOLV_CONF_BYTES: u64 = 64 << 10;
@@ -115,6 +117,21 @@ pub(crate) fn start(
         Ok(())
     });
     Ok(())
+}
+
+/// Relays queries until the result is dropped, unless a predecessor still does. A cache such as nscd resolves the
+/// agent's own names as another user, so its queries come here.
+///
+/// # Errors
+/// Fails if the port is in use.
+pub(crate) fn relay_while_starting(port: u16) -> anyhow::Result<Tasks> {
+    let mut tasks = Tasks::new();
+    if !is_listening((Ipv4Addr::LOCALHOST, port).into()) {
+        let (_, names) = watch::channel(Arc::default());
+        let done = tasks.token();
+        start(port, names, &Metrics::new(), (&mut tasks, &done))?;
+    }
+    Ok(tasks)
 }
 
 /// Makes the redirect rules capture the queries to `server`.

@@ -140,6 +140,10 @@ impl ServiceArgs {
         }
         let address = match self.address {
             Some(address) => address,
+            None if self.transparent => {
+                let _relay = crate::dns::relay_while_starting(dns_port)?;
+                wait_for_address(cp).await?
+            }
             None => wait_for_address(cp).await?,
         };
         UdpSocket::bind((address, 0))

@@ -390,6 +390,9 @@ impl Rules {
         }
         if self.dns == DnsCapture::All {
             rules.push("ip6 daddr @resolvers6 tcp dport 53 return".to_owned());
+        } else if self.dns == DnsCapture::Local {
+            // The resolver must work before the proxy does, also if it forwards over TLS.
+            rules.push("tcp dport { 53, 853 } return".to_owned());
         } else {
             rules.push("tcp dport 53 return".to_owned());
         }

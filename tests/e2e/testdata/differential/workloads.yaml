@@ -389,7 +389,7 @@
 - name: shared-connections
   setup: |
     count_connections() { # address
-        for _ in {1..8}; do http $1/requests; done | grep -qvx 1 && echo shared || echo own
+        for _ in {1..8}; do http $1/requests; done | grep -vx 1 >/dev/null && echo shared || echo own
     }
   call: count_connections web.$DOMAIN:8080
   expect: own

@@ -87,10 +87,25 @@ async fn mesh_names_are_local_and_other_queries_are_forwarded() -> Result<()> {
     check_names_stay_in_mesh(&lab).await?;
 
     lab.stop("web-dp").await?;
+    check_relay_before_start(&lab).await?;
     lab.kill("remote").await?;
     lab.spawn("web-dp").await?;
     assert_eq!(instance(&lab, "web", "api.mesh").await?, "api");
     lab.finish()
+}
+
+/// Other users' queries work while the agent still resolves `--cp`, because nscd would make that one for it.
+async fn check_relay_before_start(lab: &Lab) -> Result<()> {
+    let run = "dp run --service web --transparent --cp absent.test:5678";
+    let agent = lab.exec("web", "setpriv").args(["--reuid=5678"]).args([binary()?]);
+    let mut agent = agent.args(run.split(' ')).into_command()?.spawn()?;
+
+    eventually("a query is relayed", || async {
+        ensure!(dig(lab, "web", "+short text.test TXT").await? == "\"hello\"");
+        Ok(())
+    })
+    .await?;
+    Ok(agent.kill().await?)
 }
 
 /// A server answers the queries addressed to it, and gains mesh names once it is the host's resolver.
