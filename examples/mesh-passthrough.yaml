@@ -3,7 +3,7 @@ type: MeshPassthrough
 mesh: default
 name: web
 spec:
-  targetRef: {kind: MeshService, name: web}
+  targetRef: {kind: MeshSubset, tags: {kuma.io/service: web}}
   default:
     passthroughMode: Matched
     appendMatch: [{type: Domain, value: example.com, port: 443, protocol: tls}]
