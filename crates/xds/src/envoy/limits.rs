@@ -30,8 +30,8 @@ use super::message::{boolean, duration, header_matcher, headers, pack, per_milli
 
 const FAULT: &str = "envoy.filters.http.fault";
 const LIMIT: &str = "envoy.filters.http.local_ratelimit";
-/// As in Kuma.
 const TOO_MANY_REQUESTS: u16 = 429;
+/// As in Kuma.
 const STAT_PREFIX: &str = "rate_limit";
 /// Envoy requires a bucket for the requests that match no client.
 const UNLIMITED: Rate = Rate { count: u32::MAX, interval: Duration::from_millis(50) };
