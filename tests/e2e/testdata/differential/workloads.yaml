@@ -366,7 +366,7 @@
   call: (exec 3<>/dev/tcp/$REFUSING/8080) 2>/dev/null && echo open || echo closed
   expect: closed
   difference:
-    description: A script that waits for a dependency by connecting to its port, as `nc -z` does, therefore ends at once.
+    description: A script that waits for a dependency by connecting to its port, as `nc -z` does, ends at once, because the proxy accepts the connection.
     output: open
     remedy: Wait for a response instead, as `curl` and `pg_isready` do.
     remedied: http $REFUSING:8080 2>/dev/null && echo open || echo closed
