@@ -318,6 +318,12 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
             ProtocolConfig::HttpProtocolOptions(http1)
         }
     };
+    // A mirror's responses are discarded at once. A smaller window would let it delay smaller requests.
+    if let ProtocolConfig::Http2ProtocolOptions(http2) = &mut config
+        && !names::is_mirror(&plan.name)
+    {
+        protocol::isolate_streams(http2);
+    }
     if let ProtocolConfig::Http2ProtocolOptions(http2) = &mut config
         && !is_application(plan)
     {

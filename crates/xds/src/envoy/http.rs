@@ -16,6 +16,7 @@ use super::message::{ads, header, inline_text, pack, seconds, uint32};
 use super::{access_log, failures, filter, limits, protocol, rbac, tracing};
 use crate::names::{self, HEALTH_CHECK_HEADER};
 use crate::plan::{Availability, Direction, HttpPlan};
+use crate::proxy::ListenerRevision;
 
 const NO_LIMIT: i64 = 0;
 /// After this an mTLS connection accepts no new requests, while its open streams continue. Certificates are verified
@@ -42,8 +43,10 @@ pub(super) fn manager(
     plan: &HttpPlan,
     direction: Direction,
     mtls: bool,
+    revision: ListenerRevision,
 ) -> hcm::HttpConnectionManager {
     let mut manager = base(&plan.route, &plan.stat_prefix, &plan.default_host);
+    manager.http2_protocol_options = Some(protocol::http2_server(revision));
     match direction {
         Direction::Inbound => {
             manager.local_reply_config = Some(mark_undelivered());
@@ -104,11 +107,12 @@ pub(super) fn probes(route: &str) -> Filter {
 }
 
 /// Builds a connection manager with fixed routes, for requests that leave the mesh.
-pub(super) fn fixed(routes: RouteConfiguration) -> Filter {
+pub(super) fn fixed(routes: RouteConfiguration, revision: ListenerRevision) -> Filter {
     let route_specifier =
         Some(hcm::http_connection_manager::RouteSpecifier::RouteConfig(routes.clone()));
     network_filter(hcm::HttpConnectionManager {
         route_specifier,
+        http2_protocol_options: Some(protocol::http2_server(revision)),
         ..base("", &routes.name, "unknown")
     })
 }
@@ -183,7 +187,7 @@ end
     )
 }
 
-/// Builds the base connection manager. `chains` adds the policy's timeouts.
+/// Builds the base connection manager. The caller adds the HTTP/2 options, and `chains` the policy's timeouts.
 fn base(route: &str, stat_prefix: &str, service: &str) -> hcm::HttpConnectionManager {
     use hcm::http_connection_manager::{
         CodecType, RouteSpecifier, ServerHeaderTransformation, UpgradeConfig,
@@ -196,7 +200,6 @@ fn base(route: &str, stat_prefix: &str, service: &str) -> hcm::HttpConnectionMan
         stat_prefix: names::stat(stat_prefix),
         http_filters: vec![http_filter("envoy.filters.http.router", pack(router))],
         http_protocol_options: Some(protocol::http1(service)),
-        http2_protocol_options: Some(protocol::http2_server()),
         max_request_headers_kb: uint32(protocol::MAX_HEADERS_KIB),
         common_http_protocol_options: Some(protocol::common()),
         stream_idle_timeout: seconds(NO_LIMIT),

@@ -59,7 +59,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
         }
         Handler::Http(conf) => {
             let listener = listener(plan, |mtls| {
-                let mut manager = http::manager(conf, plan.direction, mtls);
+                let mut manager = http::manager(conf, plan.direction, mtls, plan.revision);
                 if plan.is_monitoring {
                     http::limit_to_scrapes(&mut manager);
                 }
@@ -237,7 +237,7 @@ fn by_sni(
     }));
     listener.listener_filters = vec![tls_inspector(plan)];
     for chain in chains {
-        let mut chain = terminating(chain, &mut refs);
+        let mut chain = terminating(chain, plan.revision, &mut refs);
         if chain.transport_socket_connect_timeout.is_none() {
             chain.transport_socket_connect_timeout = handshake_timeout(plan);
         }
@@ -251,7 +251,11 @@ fn by_sni(
 }
 
 /// Builds an egress's chain for an external service. A change of its permissions replaces it.
-fn terminating(plan: &EgressChain, refs: &mut References) -> pb::FilterChain {
+fn terminating(
+    plan: &EgressChain,
+    revision: ListenerRevision,
+    refs: &mut References,
+) -> pb::FilterChain {
     let mut filters = Vec::from_iter(plan.connection_limit.map(limits::connections));
     let mut metadata = None;
     let mut handshake_timeout = None;
@@ -263,7 +267,7 @@ fn terminating(plan: &EgressChain, refs: &mut References) -> pb::FilterChain {
         }
     } else if let Handler::Http(conf) = &plan.handler {
         refs.routes.push(conf.route.clone());
-        let manager = http::manager(conf, Direction::Inbound, true);
+        let manager = http::manager(conf, Direction::Inbound, true, revision);
         filters.extend(http_filters(conf, manager, Some(&plan.mtls)));
 
         // The rules are in the routes, which an open WebSocket or stream does not read again.
@@ -283,7 +287,7 @@ fn terminating(plan: &EgressChain, refs: &mut References) -> pb::FilterChain {
 
 /// Returns the bytes that a chain and its matchers add to the listener of an egress.
 pub(crate) fn egress_chain_size(plan: &EgressChain) -> usize {
-    let chain = terminating(plan, &mut References::default());
+    let chain = terminating(plan, ListenerRevision::V2, &mut References::default());
     let matcher = matcher::egress(std::slice::from_ref(plan), Default::default());
     chain.encoded_len() + matcher.encoded_len()
 }

@@ -28,6 +28,7 @@ use super::message::{boolean, cidr, inline_text, pack, seconds};
 use super::{failures, filter, forward_proxy, http, internal};
 use crate::names;
 use crate::plan::{Direction, ListenerPlan, Refusal, Unmatched, VipAction, VipMatch, VipRule};
+use crate::proxy::ListenerRevision;
 
 /// A client that waits for its server's greeting is delayed by this on an inspected port.
 const INSPECTION_TIMEOUT_SECS: i64 = 1;
@@ -92,7 +93,9 @@ pub(super) fn listener(
     allowed.sort_by_key(|(entry, _)| (matches!(entry.host, Host::Name(_)), entry.port.is_none()));
     for (entry, cluster) in allowed {
         let chain = match &entry.host {
-            Host::Name(_) if entry.protocol.is_http() => http_chain(entry.port, &unmatched.allowed),
+            Host::Name(_) if entry.protocol.is_http() => {
+                http_chain(entry.port, &unmatched.allowed, plan.revision)
+            }
             _ => pb::FilterChain { name: chain_name(entry), ..tcp_chain(&Ok(cluster.clone())) },
         };
         add(conditions(entry), chain);
@@ -184,7 +187,11 @@ fn resolving_chain(name: &str) -> pb::FilterChain {
 }
 
 /// Builds the chain for all HTTP names of a port, or for those without one.
-fn http_chain(port: Option<u16>, allowed: &[Allowed]) -> pb::FilterChain {
+fn http_chain(
+    port: Option<u16>,
+    allowed: &[Allowed],
+    revision: ListenerRevision,
+) -> pb::FilterChain {
     let host = |name: &str, action| {
         let path_specifier = Some(route::route_match::PathSpecifier::Prefix("/".to_owned()));
         let r#match = Some(route::RouteMatch { path_specifier, ..Default::default() });
@@ -219,7 +226,7 @@ fn http_chain(port: Option<u16>, allowed: &[Allowed]) -> pb::FilterChain {
         validate_clusters: boolean(false),
         ..Default::default()
     };
-    pb::FilterChain { name, filters: vec![http::fixed(routes)], ..Default::default() }
+    pb::FilterChain { name, filters: vec![http::fixed(routes, revision)], ..Default::default() }
 }
 
 /// Adds the listener filters that find the protocol and the server name, if a match needs them.

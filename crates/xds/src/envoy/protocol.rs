@@ -5,6 +5,7 @@ use envoy_types::pb::envoy::config::core::v3 as pb;
 use envoy_types::pb::google::protobuf::UInt64Value;
 
 use super::message::{boolean, regex, seconds, uint32};
+use crate::proxy::ListenerRevision;
 
 /// Header count and size limits per message, matching the most permissive servers (Go allows 1
 /// MiB). Envoy's defaults of 100 and 60 KiB are lower than those of common servers.
@@ -14,6 +15,8 @@ pub(super) const MAX_HEADERS_KIB: u32 = 1_024;
 const MAX_HEADER_FIELD_KIB: u32 = 256;
 /// The largest count that HTTP/2 and Envoy's circuit breakers can express.
 pub(super) const UNLIMITED: u32 = (1 << 31) - 1;
+/// What an HTTP/2 stream can have in flight, and what a proxy buffers for a reader that has stalled (default: 16 MiB).
+const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// Frames queued for a slow reader. Envoy disconnects at 10,000, which small gRPC messages reach long
 /// before the 1 MiB buffer applies backpressure.
 const MAX_QUEUED_FRAMES: u32 = 1_000_000;
@@ -70,16 +73,28 @@ pub(super) fn http2() -> pb::Http2ProtocolOptions {
     }
 }
 
+/// Keeps stalled streams from blocking the others of their connection.
+///
+/// Unread data counts against the connection's window too. Envoy's default of 24 MiB is used up by two streams.
+pub(super) fn isolate_streams(options: &mut pb::Http2ProtocolOptions) {
+    options.initial_stream_window_size = uint32(STREAM_WINDOW_BYTES);
+    options.initial_connection_window_size = uint32(UNLIMITED);
+}
+
 /// Returns HTTP/2 listener options. A gRPC client uses one connection, and would queue calls above
 /// a stream limit.
-pub(super) fn http2_server() -> pb::Http2ProtocolOptions {
+pub(super) fn http2_server(revision: ListenerRevision) -> pb::Http2ProtocolOptions {
     let cancellations = Some(UInt64Value { value: MAX_CANCELLATIONS.into() });
-    pb::Http2ProtocolOptions {
+    let mut options = pb::Http2ProtocolOptions {
         max_concurrent_streams: uint32(UNLIMITED),
         stream_reset_burst: cancellations,
         stream_reset_rate: cancellations,
         ..http2()
+    };
+    if revision >= ListenerRevision::V2 {
+        isolate_streams(&mut options);
     }
+    options
 }
 
 /// Returns HTTP/2 client options, with pings to detect a dead peer.

@@ -68,6 +68,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -245,6 +247,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -327,6 +331,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -409,6 +415,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -527,6 +535,8 @@ listeners:
           forwardClientCertDetails: SANITIZE_SET
           http2ProtocolOptions:
             allowConnect: true
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxConcurrentStreams: 2147483647
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 100000
@@ -721,6 +731,8 @@ listeners:
           forwardClientCertDetails: SANITIZE_SET
           http2ProtocolOptions:
             allowConnect: true
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxConcurrentStreams: 2147483647
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 100000
@@ -1000,6 +1012,8 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxConcurrentStreams: 2147483647
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 100000
@@ -1133,6 +1147,8 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxConcurrentStreams: 2147483647
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 100000
@@ -1241,6 +1257,8 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxConcurrentStreams: 2147483647
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 100000

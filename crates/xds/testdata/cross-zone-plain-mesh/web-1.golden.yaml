@@ -43,6 +43,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -101,6 +103,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -193,6 +197,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -250,6 +256,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -335,6 +343,8 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxConcurrentStreams: 2147483647
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 100000
@@ -482,6 +492,8 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxConcurrentStreams: 2147483647
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 100000
@@ -614,6 +626,8 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxConcurrentStreams: 2147483647
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 100000

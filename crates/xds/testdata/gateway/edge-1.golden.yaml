@@ -69,6 +69,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -141,6 +143,8 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxConcurrentStreams: 2147483647
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 100000

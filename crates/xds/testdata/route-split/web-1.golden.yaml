@@ -69,6 +69,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -152,6 +154,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -269,6 +273,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -352,6 +358,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -460,6 +468,8 @@ listeners:
           forwardClientCertDetails: SANITIZE_SET
           http2ProtocolOptions:
             allowConnect: true
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxConcurrentStreams: 2147483647
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 100000
@@ -644,6 +654,8 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxConcurrentStreams: 2147483647
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 100000

@@ -70,6 +70,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -152,6 +154,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -290,6 +294,8 @@ listeners:
           forwardClientCertDetails: SANITIZE_SET
           http2ProtocolOptions:
             allowConnect: true
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxConcurrentStreams: 2147483647
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 100000

@@ -69,6 +69,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
@@ -151,6 +153,8 @@ clusters:
             connectionKeepalive:
               interval: 3s
               timeout: 7s
+            initialConnectionWindowSize: 2147483647
+            initialStreamWindowSize: 2097152
             maxHeaderFieldSizeKb: 256
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000

@@ -3,6 +3,7 @@
 
 mod mesh;
 mod requests;
+mod stalls;
 
 use higuma_testkit::applications::{Case, LARGE_BODY_BYTES, Runs, cases};
 use tokio::net::{TcpListener, TcpStream};
@@ -30,7 +31,7 @@ async fn mesh_is_transparent_to_applications() {
     }
     runs.finish().await.unwrap();
     for (envoy, before) in mesh.envoys.iter().zip(before) {
-        // An Envoy carries eight large bodies concurrently and buffers at most one 16 MiB window of
+        // An Envoy carries eight large bodies concurrently and buffers at most one HTTP/2 window of
         // each.
         let growth = envoy.peak_memory() - before;
         assert!(
