@@ -111,6 +111,8 @@ sidecar:
 cni:
   # Redirect traffic with a chained CNI plugin, so that pods can meet the Pod Security level restricted.
   enabled: false
+  # Give new pods the privileged init container again, while the plugin still serves the others. Set it before removing the plugin.
+  draining: false
   # The container runtime's directories for plugins, network configurations and network namespaces.
   binDir: /opt/cni/bin
   netDir: /etc/cni/net.d

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message as _;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Response};
 use tokio::net::TcpStream;
@@ -17,6 +18,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 const MAX_HTTP2_RESPONSE_BYTES: usize = 64 << 10;
 pub(crate) const GRPC: &str = "application/grpc";
+/// `HealthCheckResponse { status: SERVING }` in a gRPC frame.
+const SERVING: [u8; 7] = [0, 0, 0, 0, 2, 8, 1];
 
 /// A failed HTTP request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -93,6 +96,15 @@ pub(crate) async fn post_http2(
         Ok(http::Response::from_parts(head, body.map_err(anyhow::Error::from_boxed)?.to_bytes()))
     };
     tokio::join!(call, connection).0
+}
+
+/// Fails unless a gRPC server reports `service` as `SERVING`. An empty name stands for the whole server.
+pub(crate) async fn check_grpc_health(stream: TcpStream, service: &str) -> anyhow::Result<()> {
+    // `HealthCheckRequest` is encoded like a string wrapper.
+    let message = service.to_owned().encode_to_vec();
+    let response = post_http2(stream, "/grpc.health.v1.Health/Check", (GRPC, message)).await?;
+    anyhow::ensure!(**response.body() == SERVING, "the service is not SERVING");
+    Ok(())
 }
 
 /// Reads a response body of at most `max_bytes`.

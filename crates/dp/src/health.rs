@@ -31,7 +31,7 @@ use crate::redirect::{self, Bypass};
 use crate::{ControlPlane, ProxyDocument};
 pub(crate) use listening::{accept_queue_length, is_listening};
 use report::{InboundHealth, report_loop};
-use request::HttpCheck;
+use request::ProbeRequest;
 use target::{Target, targets};
 use tracker::{Change, HealthTracker, ProbeResult};
 
@@ -113,14 +113,15 @@ async fn monitor(
     let settings = target.settings;
     let mut tracker = HealthTracker::new(settings.healthy_threshold, settings.unhealthy_threshold);
     if *on_standby.borrow() {
-        statuses.send_modify(|all| all[index] = Some(target.health(&tracker)));
+        let health = InboundHealth { on_standby: true, ..target.health(&tracker) };
+        statuses.send_modify(|all| all[index] = Some(health));
         // An error means that the proxy is exiting.
         drop(on_standby.wait_for(|on_standby| !on_standby).await);
     }
 
     let mut prober = Prober {
         redirected: target.redirected,
-        http: target.http.clone(),
+        request: target.request.clone(),
         ..Prober::new(target.has_probe, settings.timeout)
     };
     let mut ticks = interval(settings.interval);
@@ -166,7 +167,7 @@ async fn probe(target: &Target, try_fallbacks: bool, prober: &mut Prober) -> Opt
 struct Prober {
     /// The inbound has a `serviceProbe`, so every check connects.
     active: bool,
-    http: Option<HttpCheck>,
+    request: Option<ProbeRequest>,
     timeout: Duration,
     /// An address that accepted a connection although this host has no listener for it.
     unobservable: Option<SocketAddr>,
@@ -180,7 +181,7 @@ impl Prober {
     fn new(active: bool, timeout: Duration) -> Self {
         Self {
             active,
-            http: None,
+            request: None,
             timeout,
             unobservable: None,
             claimed: BTreeSet::new(),
@@ -204,7 +205,7 @@ impl Prober {
         let source =
             self.redirected.filter(|ip| *ip == address.ip()).map(TransparentProxying::source_for);
         if self.active {
-            return try_connect(address, source, self.http.as_ref(), self.timeout).await;
+            return try_connect(address, source, self.request.as_ref(), self.timeout).await;
         }
         if is_listening(address) {
             self.unobservable = None;
@@ -227,11 +228,11 @@ impl Prober {
     }
 }
 
-/// Connects and makes the `http` request, if there is one. Returns `None` if that failed for a local reason.
+/// Connects and makes the `request`, if there is one. Returns `None` if that failed for a local reason.
 async fn try_connect(
     address: SocketAddr,
     source: Option<IpAddr>,
-    http: Option<&HttpCheck>,
+    request: Option<&ProbeRequest>,
     limit: Duration,
 ) -> Option<bool> {
     let connect = async {
@@ -244,8 +245,8 @@ async fn try_connect(
         if stream.local_addr().ok() == stream.peer_addr().ok() {
             return Ok(false);
         }
-        match http {
-            Some(check) => Ok(check.passes(stream).await),
+        match request {
+            Some(request) => Ok(request.passes(stream).await),
             None => std::io::Result::Ok(true),
         }
     };
@@ -284,8 +285,8 @@ fn log_change(target: &Target, change: &Change, bypass: Option<Bypass>) {
             tracing::info!(service, port, %application, "application is healthy");
         }
         Change::NotReady => {
-            let failure = match &target.http {
-                Some(check) => format!("fails GET {}", check.path),
+            let failure = match &target.request {
+                Some(request) => format!("fails {request}"),
                 None => "is not listening".to_owned(),
             };
             let is_private = target.redirected.is_some()

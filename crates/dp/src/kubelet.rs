@@ -14,7 +14,6 @@ use higuma_serve::axum::extract::{Path, Query, State};
 use higuma_serve::axum::routing::get;
 use higuma_serve::{HttpServer, Metrics, Readiness, diagnostics, listen};
 use http::{Extensions, HeaderName, HeaderValue, StatusCode};
-use prost::Message as _;
 use reqwest::redirect;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -43,8 +42,6 @@ const MAX_REDIRECTS: usize = 10;
 const BODY_BYTES: usize = 10 << 10;
 /// As many as a sidecar forwards.
 const MAX_HEADERS: usize = 1_000;
-/// `HealthCheckResponse { status: SERVING }` in a gRPC frame.
-const SERVING: [u8; 7] = [0, 0, 0, 0, 2, 8, 1];
 
 /// The flags that the injector sets.
 #[derive(Args, Clone, Debug, Default)]
@@ -289,7 +286,9 @@ impl Kubelet {
         let address = SocketAddr::new(self.address, probe.port);
         let scheme = match probe.protocol {
             Protocol::Tcp => return connect(address).await.map(drop),
-            Protocol::Grpc => return check_grpc(address, &probe.path).await,
+            Protocol::Grpc => {
+                return call::check_grpc_health(connect(address).await?, &probe.path).await;
+            }
             Protocol::Http => "http",
             Protocol::Https => "https",
         };
@@ -333,15 +332,6 @@ async fn connect(address: SocketAddr) -> Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.bind((TransparentProxying::source_for(address.ip()), 0).into())?;
     Ok(socket.connect(address).await?)
-}
-
-async fn check_grpc(address: SocketAddr, service: &str) -> Result<()> {
-    // `HealthCheckRequest` is encoded like a string wrapper.
-    let message = service.to_owned().encode_to_vec();
-    let path = "/grpc.health.v1.Health/Check";
-    let response = call::post_http2(connect(address).await?, path, (call::GRPC, message)).await?;
-    ensure!(**response.body() == SERVING, "the service is not SERVING");
-    Ok(())
 }
 
 #[cfg(test)]

@@ -166,8 +166,8 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     }
     let full_script = format!("{script}{}", rules.firewall_script());
     if args.dry_run {
-        let refusal = if args.standby { String::new() } else { rules.refusal_script() };
-        let output = format!("{full_script}{refusal}").trim_end().to_owned();
+        let optional = if args.standby { String::new() } else { rules.optional_scripts().concat() };
+        let output = format!("{full_script}{optional}").trim_end().to_owned();
         return Ok(Outcome { output, notes });
     }
 
@@ -204,7 +204,9 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     if host::filters_by_owner()? {
         notes.push(format!(
             "warning: this host has rules for specific users or groups. The proxy repeats an \
-             application's connections as user {}, so allow that user the same destinations",
+             application's connections as user {}, so allow that user the same destinations. Rules \
+             that accept all loopback traffic let any user call mesh names: first reject 240.0.0.0/4 \
+             for those who must not",
             args.proxy_user
         ));
     }
@@ -246,8 +248,9 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         ));
         return Ok(Outcome { output: "transparent proxy on standby".to_owned(), notes });
     }
-    // A kernel without the module nft_socket keeps the rules that it has.
-    drop(host::nft(&["-f", "-"], &rules.refusal_script()));
+    for script in rules.optional_scripts() {
+        drop(host::nft(&["-f", "-"], &script));
+    }
     if !args.no_persist && has_unit() {
         persist(&args.environment(&rules))
             .context("the rules are installed only until a reboot")?;
@@ -276,7 +279,7 @@ pub async fn wait_for_sidecar(args: &InstallArgs) -> Result<()> {
 ///
 /// # Errors
 /// Fails if `nft` or a privilege is missing, or `--wait` times out. With `--wait`, it also fails after the removal if
-/// the zone has not confirmed that the proxy left.
+/// the zone has not confirmed that the proxy left. So it does if the host's saved firewall would restore the rules.
 pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
     if args.dry_run {
         return Ok(Outcome { output: rules::DELETE.trim_end().to_owned(), notes: Vec::new() });
@@ -299,6 +302,13 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
         "the rules were removed, but the zone has not confirmed that the proxy left the mesh. Calls \
          to this host's inbounds can fail until the zone is reachable again: run `higuma check`"
     );
+    if let Some(file) = host::find_saved_rules(&host::SAVED_FIREWALLS) {
+        bail!(
+            "the rules were removed, but {} has a copy, which would cut this host off at the next \
+             reload or boot: delete the table `inet higuma` from that file",
+            file.display()
+        );
+    }
 
     let output = if existed { "removed" } else { "was not installed" };
     Ok(Outcome { output: format!("transparent proxy {output}"), notes: ending.notes })

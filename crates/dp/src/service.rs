@@ -59,6 +59,13 @@ pub struct ServiceArgs {
     #[arg(long, env = "HIGUMA_DP_HEALTH_PATH", value_name = "PATH", hide_short_help = true)]
     #[arg(requires = "port", conflicts_with = "no_health_checks")]
     health_path: Option<String>,
+    /// Take the instance out of service while its gRPC health service is not SERVING
+    ///
+    /// The agent calls grpc.health.v1.Health/Check every second. Without SERVICE, it asks about the server as a whole.
+    #[arg(long, env = "HIGUMA_DP_HEALTH_GRPC", value_name = "SERVICE", hide_short_help = true)]
+    #[arg(num_args = 0..=1, default_missing_value = "")]
+    #[arg(requires = "port", conflicts_with_all = ["no_health_checks", "health_path"])]
+    health_grpc: Option<String>,
     /// Tag for policies to select (repeatable)
     #[arg(long, env = "HIGUMA_DP_TAG", value_name = "KEY=VALUE")]
     #[arg(value_delimiter = ',', value_parser = parse_tag)]
@@ -217,6 +224,9 @@ impl ServiceArgs {
             if let Some(path) = &self.health_path {
                 inbound["serviceProbe"] = json!({"http": {"path": path}});
             }
+            if let Some(service) = &self.health_grpc {
+                inbound["serviceProbe"] = json!({"grpc": {"service": service}});
+            }
             networking["inbound"] = json!([inbound]);
         } else {
             networking["gateway"] = json!({"type": "DELEGATED", "tags": tags});
@@ -237,6 +247,7 @@ fn describe(Violation { field, reason }: &Violation) -> String {
         ("networking.outbound", "--upstream"),
         (SERVICE_TAG, "--service"),
         (".tags", "--tag"),
+        ("serviceProbe.grpc", "--health-grpc"),
         ("serviceProbe", "--health-path"),
         (".address", "--address"),
         ("mesh", "--mesh"),

@@ -151,7 +151,7 @@ impl<'a> NamespaceView<'a> {
     }
 
     fn meshes_with_host_name(&self, tag: &str) -> BTreeSet<String> {
-        let key = vip::hostname(tag).map(|hostname| Key::new(Kind::Vip, "", &hostname));
+        let key = vip::names(tag).next().map(|hostname| Key::new(Kind::Vip, "", &hostname));
         let stored = key.and_then(|key| self.snapshot.get(&key));
         let Some(Ok(vip)) = stored.map(|stored| stored.decode::<Vip>()) else {
             return BTreeSet::new();

@@ -248,7 +248,7 @@ pub mod labels {
     pub const SOURCE_CLUSTER: &str = "higuma.io/source-cluster";
     /// The namespace of the Kubernetes object that a resource comes from.
     pub const SOURCE_NAMESPACE: &str = "higuma.io/source-namespace";
-    /// Set by a zone on a proxy whose Envoy is not listening yet. A sidecar gets no traffic, and an ingress or an
+    /// Set by a zone on a proxy whose Envoy is not listening yet, or whose host is on standby. A sidecar gets no traffic, and an ingress or an
     /// egress is tried last.
     pub const STARTING: &str = "higuma.io/starting";
     /// Set on the Dataplane of a pod that is terminating, whose inbounds are not ready. The value is [`SERVING`] while

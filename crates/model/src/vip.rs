@@ -74,10 +74,13 @@ pub fn hostname(service: &str) -> Option<String> {
     (hostname.len() <= MAX_HOSTNAME_BYTES && hostname.split('.').all(label)).then_some(hostname)
 }
 
-/// Returns the alias of a hostname with underscores replaced by dots, as in Kuma.
-fn dotted(hostname: &str) -> Option<String> {
-    let dotted = hostname.contains('_').then(|| hostname.replace('_', "."))?;
-    dotted.split('.').all(|label| !label.is_empty()).then_some(dotted)
+/// Returns a service's alias, with underscores replaced by dots, as in Kuma. A service has it even if its name is too
+/// long for one label.
+fn dotted(service: &str) -> Option<String> {
+    if !service.contains('_') {
+        return None;
+    }
+    hostname(&service.replace('_', "."))
 }
 
 /// The closeness of a hostname to a service name. The closest match gets an unassigned name.
@@ -99,7 +102,7 @@ fn candidates(service: &str) -> impl Iterator<Item = (String, NameMatch)> {
     let primary = hostname(service);
     let lower = !service.bytes().any(|c| c.is_ascii_uppercase());
     let name_match = if lower { NameMatch::Exact } else { NameMatch::CaseInsensitive };
-    let dotted = primary.as_deref().and_then(dotted).map(|name| (name, NameMatch::Dotted));
+    let dotted = dotted(service).map(|name| (name, NameMatch::Dotted));
     primary.map(|name| (name, name_match)).into_iter().chain(dotted)
 }
 

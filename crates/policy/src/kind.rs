@@ -33,7 +33,7 @@ pub(crate) trait PolicyType {
     /// Applied in place of a stored policy that this version does not fully understand.
     const FAIL_CLOSED: Option<fn(&mut InboundPlan)> = None;
 
-    /// Whether the inbound items of a policy for the whole mesh also go to [`proxy`](Self::proxy).
+    /// Whether the inbound items of a policy for whole proxies also go to [`proxy`](Self::proxy).
     const INBOUND_CONFIGURES_PROXY: bool = false;
 
     /// The configuration in `to`, or the one for a whole proxy.

@@ -46,7 +46,7 @@ spec:
             - {name: HIGUMA_SCRAPE_ANNOTATIONS, value: "true"}
             {{- end }}
             - {name: HIGUMA_TOKEN_SECONDS, value: "{{ toJson .Values.sidecar.tokenExpirationSeconds }}"}
-            {{- if .Values.cni.enabled }}
+            {{- if and .Values.cni.enabled (not .Values.cni.draining) }}
             - {name: HIGUMA_CNI, value: "true"}
             {{- end }}
             {{- if .Values.sidecar.closeDeniedConnections }}

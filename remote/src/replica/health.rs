@@ -22,6 +22,9 @@ pub(crate) struct InboundHealth {
     #[serde(default)]
     pub(crate) address: String,
     pub(crate) ready: bool,
+    /// Whether it is not ready because its host redirects no traffic yet.
+    #[serde(default)]
+    pub(crate) on_standby: bool,
     /// The address where the application was found, if it differs from the Dataplane's default.
     #[serde(default)]
     pub(crate) service_address: Option<IpAddr>,
@@ -53,6 +56,10 @@ pub(crate) fn check_report(report: &[InboundHealth]) -> Result<(), String> {
 /// Applies a report to a document, or returns `None` if nothing changes. An explicit `ready: false`
 /// or `serviceAddress` takes precedence.
 pub(crate) fn apply(document: &Document, report: &[InboundHealth]) -> Option<Document> {
+    if report.is_empty() {
+        return None;
+    }
+
     let mut dataplane = decode(&check(document, false).ok()?.spec)?;
     let mut changed = false;
     for inbound in &mut dataplane.networking.inbound {
@@ -73,6 +80,11 @@ pub(crate) fn apply(document: &Document, report: &[InboundHealth]) -> Option<Doc
     changed.then(|| Document { spec, ..document.clone() })
 }
 
+/// Returns whether a proxy's host has yet to redirect traffic to it.
+pub(crate) fn is_on_standby(report: &[InboundHealth]) -> bool {
+    !report.is_empty() && report.iter().all(|inbound| inbound.on_standby)
+}
+
 /// Returns whether a Dataplane has an inbound that would receive traffic.
 pub(crate) fn has_ready_inbound(document: &Document) -> bool {
     let Ok(checked) = check(document, false) else { return false };
@@ -85,6 +97,7 @@ pub(crate) fn stored_report(stored: &Resource) -> Vec<InboundHealth> {
     let inbounds = decode(&stored.spec).map(|dataplane| dataplane.networking.inbound);
     let to_health = |inbound: Inbound| InboundHealth {
         ready: inbound.is_ready(),
+        on_standby: stored.is_starting() && !inbound.is_ready(),
         service_address: inbound.service_address.parse().ok().filter(IpAddr::is_loopback),
         port: inbound.port,
         address: inbound.address,
@@ -110,7 +123,13 @@ mod tests {
 
     fn health(ready: bool, service_address: Option<&str>) -> InboundHealth {
         let service_address = service_address.map(|address| address.parse().unwrap());
-        InboundHealth { port: 80, address: String::new(), ready, service_address }
+        InboundHealth {
+            port: 80,
+            address: String::new(),
+            ready,
+            on_standby: false,
+            service_address,
+        }
     }
 
     fn inbound(fields: Value) -> Document {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use higuma_kubernetes::tunnel::{Release, Tunnel, TunnelError};
+use percent_encoding::percent_decode_str;
 use reqwest::Url;
 
 use super::address;
@@ -34,7 +35,8 @@ pub(crate) async fn connect(
         return Ok(None);
     };
     let namespace = server.authority();
-    let context = server.path().strip_prefix('/').filter(|context| !context.is_empty());
+    let path = percent_decode_str(server.path()).decode_utf8_lossy();
+    let context = path.strip_prefix('/').filter(|context| !context.is_empty());
 
     // A credential plugin may wait for the user, so this has no timeout.
     let release = Release::new(namespace, context).await?;

@@ -26,6 +26,9 @@ pub(super) struct InboundHealth {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) address: String,
     pub(super) ready: bool,
+    /// Whether it is not ready because the host redirects no traffic yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) on_standby: bool,
     /// The application's address, if it differs from the Dataplane's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) service_address: Option<IpAddr>,

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use higuma_model::spec::{Inbound, ProbeSettings};
 
 use super::report::InboundHealth;
-use super::request::HttpCheck;
+use super::request::ProbeRequest;
 use super::tracker::HealthTracker;
 use crate::ProxyDocument;
 use crate::ports::{Listener, listeners};
@@ -25,7 +25,7 @@ pub(super) struct Target {
     pub(super) settings: ProbeSettings,
     /// Whether the inbound has a `serviceProbe`.
     pub(super) has_probe: bool,
-    pub(super) http: Option<HttpCheck>,
+    pub(super) request: Option<ProbeRequest>,
     /// The address whose connections are redirected to the proxy, unless they come from loopback.
     pub(super) redirected: Option<IpAddr>,
 }
@@ -36,6 +36,7 @@ impl Target {
             port: self.port,
             address: self.address.clone(),
             ready: tracker.is_ready(),
+            on_standby: false,
             service_address: tracker.fallback_address(),
         }
     }
@@ -92,7 +93,7 @@ fn target(
             .collect(),
         redirected: is_virtual.then_some(listener),
         has_probe: inbound.service_probe.is_some(),
-        http: HttpCheck::for_inbound(inbound),
+        request: ProbeRequest::for_inbound(inbound),
         settings: inbound.service_probe.as_ref().map(|probe| probe.settings()).unwrap_or_default(),
     }
 }

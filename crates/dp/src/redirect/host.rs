@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -10,6 +10,15 @@ use anyhow::{Context as _, Result, bail, ensure};
 const MAX_FILE_BYTES: u64 = 16 << 20;
 /// System programs are often missing from the `PATH` of a service or of `sudo`.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin";
+/// The files and directories from which distributions load their firewall.
+pub(super) const SAVED_FIREWALLS: [&str; 6] = [
+    "/etc/nftables.conf",
+    "/etc/nftables.nft",
+    "/etc/sysconfig/nftables.conf",
+    "/etc/nftables",
+    "/etc/nftables.d",
+    "/var/lib/nftables",
+];
 
 fn read(path: impl AsRef<Path>) -> String {
     higuma_files::read_text(path.as_ref(), MAX_FILE_BYTES).unwrap_or_default()
@@ -100,6 +109,20 @@ pub(super) fn proxy_uid() -> Result<u32> {
 pub(super) fn redirects_traffic() -> bool {
     let rules = nft(&["list", "chain", "inet", "higuma", "outbound"], "");
     rules.is_ok_and(|rules| rules.contains("fib daddr type local return"))
+}
+
+/// Returns a file among `paths`, or directly in one of them, to which `nft list ruleset` has saved Higuma's table.
+pub(super) fn find_saved_rules(paths: &[impl AsRef<Path>]) -> Option<PathBuf> {
+    let mut files = Vec::new();
+    for path in paths {
+        match std::fs::read_dir(path) {
+            Ok(entries) => files.extend(entries.flatten().map(|entry| entry.path())),
+            Err(_) => files.push(path.as_ref().to_owned()),
+        }
+    }
+
+    let defines_table = |line: &str| line.starts_with("table inet higuma {");
+    files.into_iter().find(|file| file.is_file() && read(file).lines().any(defines_table))
 }
 
 /// Fails if Kuma's rules are installed.

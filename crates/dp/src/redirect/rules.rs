@@ -50,6 +50,8 @@ const TO_INBOUND: [&str; 2] =
 const FROM_INBOUND: [&str; 2] =
     ["ip saddr . tcp sport @inbounds4", "ip6 saddr . tcp sport @inbounds6"];
 const UDP_HEADER_BYTES: usize = 8;
+/// The largest packet of a TCP handshake over IPv6. Acknowledgments are smaller.
+const HANDSHAKE_PACKET_BYTES: usize = 80;
 
 /// Rules that give a redirected packet the destination that its sender chose.
 const TO_ORIGINAL: &[&str] = &[
@@ -225,9 +227,14 @@ impl Rules {
         ])
     }
 
+    /// Returns the additions to [`script`](Self::script) that not every kernel supports. Each can fail on its own.
+    pub(super) fn optional_scripts(&self) -> [String; 2] {
+        [self.refusal_script(), self.early_close_script()]
+    }
+
     /// Returns an addition to [`script`](Self::script) that leaves an undeclared destination alone unless something
     /// listens there. Its clients then get a refusal, and can try their next address.
-    pub(super) fn refusal_script(&self) -> String {
+    fn refusal_script(&self) -> String {
         // This matches any ordinary socket.
         let [v4, v6] = self.redirects().map(|redirect| format!("socket transparent 0 {redirect}"));
 
@@ -236,6 +243,28 @@ impl Rules {
             script += &format!("add rule inet higuma inbound_last {rule}\n");
         }
         script
+    }
+
+    /// Returns an addition to [`script`](Self::script) that saves the data of a client that sends it and closes at once.
+    ///
+    /// Envoy drops a connection whose FIN arrives before it has looked for a TLS handshake. So the first FIN of a
+    /// connection without a reply is removed from its packet. The client repeats it after about 200 ms.
+    fn early_close_script(&self) -> String {
+        let port = self.inbound_port;
+        let connection = "tcp sport . ct original proto-dst";
+        let rules = vec![
+            "meta l4proto != tcp return".to_owned(),
+            "tcp flags & (fin | syn | rst | ack) != fin | ack return".to_owned(),
+            format!("tcp dport != {port} return"),
+            format!("ct reply avgpkt > {HANDSHAKE_PACKET_BYTES} return"),
+            format!("{connection} @closing return"),
+            format!("add @closing {{ {connection} }} tcp flags set psh | ack"),
+        ];
+
+        let set = "add set inet higuma closing { type inet_service . inet_service; \
+                   flags dynamic, timeout; timeout 10s; size 65535; }\n";
+        let chain = Chain::new("early_close", "filter hook input priority 1010", rules);
+        format!("{set}{}", add_chains(&[chain]))
     }
 
     /// Overrides the host's `notrack` rules for the proxy's own ports and the VIPs.

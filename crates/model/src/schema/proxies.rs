@@ -93,12 +93,24 @@ const SERVICE_PROBE: &[Field] = &[
         "The number of consecutive successes that mark the inbound as ready. Defaults \
              to 1.",
     ),
-    field(5, "tcp", Message(&[])).doc("Selects a TCP probe, which is the default."),
+    field(5, "tcp", Message(TCP_PROBE)).doc("Selects a TCP probe, which is the default."),
     field(1001, "http", Message(HTTP_PROBE)).doc(
         "Also sends a GET request, which must get a status from 200 to 399. It uses HTTP/2 if the \
          inbound's protocol is http2 or grpc. Specific to Higuma.",
     ),
+    field(1002, "grpc", Message(GRPC_PROBE)).doc(
+        "Also calls grpc.health.v1.Health/Check, which must return SERVING. Specific to Higuma.",
+    ),
 ];
+
+const TCP_PROBE: &[Field] = &[
+    field(1001, "send", Text).doc("Text to send after connecting. Specific to Higuma."),
+    field(1002, "receive", Text)
+        .doc("Text that must appear in the first 32 KiB of the response. Specific to Higuma."),
+];
+
+const GRPC_PROBE: &[Field] = &[field(1, "service", Text)
+    .doc("The gRPC service to ask about. Defaults to the server as a whole.")];
 
 const HTTP_PROBE: &[Field] = &[field(1, "path", Text)
     .required("cannot be empty")

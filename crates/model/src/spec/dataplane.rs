@@ -119,9 +119,33 @@ pub struct ServiceProbe {
     /// The number of consecutive successes that mark the inbound as ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub healthy_threshold: Option<u32>,
-    /// If it is not set, the probe only opens a TCP connection.
+    /// Without this, `http` or `grpc`, the probe only opens a TCP connection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tcp: Option<TcpProbe>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub http: Option<HttpProbe>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grpc: Option<GrpcProbe>,
+}
+
+/// An exchange of text over TCP. Its fields are specific to Higuma.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TcpProbe {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub send: String,
+    /// What the response must contain. If it is empty, the probe reads nothing.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub receive: String,
+}
+
+/// A call of `grpc.health.v1.Health/Check` that must return `SERVING`. Specific to Higuma.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GrpcProbe {
+    /// The gRPC service to ask about, or empty for the server as a whole.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub service: String,
 }
 
 /// A GET request that must be answered with a status from 200 to 399. Specific to Higuma.

@@ -21,8 +21,8 @@ pub use higuma_policy::{Protocol, SERVICE_TAG, TagSelector as Selector, Tags};
 
 pub use cluster_service::{ClusterService, ClusterServicePort, EndpointGroup, UnmeshedEndpoints};
 pub use dataplane::{
-    Admin, Dataplane, Gateway, GatewayType, Health, HttpProbe, Inbound, InboundState, Networking,
-    Outbound, ProbeEndpoint, ProbeSettings, Probes, ServiceProbe,
+    Admin, Dataplane, Gateway, GatewayType, GrpcProbe, Health, HttpProbe, Inbound, InboundState,
+    Networking, Outbound, ProbeEndpoint, ProbeSettings, Probes, ServiceProbe, TcpProbe,
 };
 pub use egress::{EGRESS_IDENTITY, EgressNetworking, ZoneEgress};
 pub use higuma_policy::identity::{

@@ -11,6 +11,7 @@ use super::tags::{self, TagContext};
 use super::{Report, address, meta, metrics};
 use crate::spec::{
     BackendRef, Dataplane, Inbound, Networking, Outbound, PROTOCOL_TAG, ProbeSettings, Probes,
+    TcpProbe,
 };
 use crate::violation::path;
 
@@ -130,6 +131,14 @@ fn check_inbound(inbound: &Inbound, networking: &Networking, at: &str, report: &
         if let Some(http) = &probe.http {
             let field = path::field(at, "serviceProbe.http.path");
             metrics::check_url_path(Some(&http.path), &field, report);
+        }
+        if probe.http.is_some() && probe.grpc.is_some() {
+            report.reject(path::field(at, "serviceProbe.grpc"), "cannot be combined with http");
+        }
+        let has_exchange = probe.tcp.as_ref().is_some_and(|tcp| *tcp != TcpProbe::default());
+        if has_exchange && (probe.http.is_some() || probe.grpc.is_some()) {
+            let reason = "cannot be combined with http or grpc";
+            report.reject(path::field(at, "serviceProbe.tcp"), reason);
         }
     }
     if !inbound.name.is_empty() && !meta::is_dns_label(&inbound.name) {

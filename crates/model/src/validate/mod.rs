@@ -180,6 +180,17 @@ fn check_typed(kind: Kind, parsed: ParsedSpec, strict: bool, report: &mut Report
     if parsed.canonical["provider"]["bundled"]["meshTrustCreation"] == "Disabled" {
         report.warn(&path::join(root, creation), "has no effect: proxies always trust this CA");
     }
+    let networking = &parsed.canonical["networking"];
+    if kind == Kind::ExternalService
+        && networking["tls"]["enabled"] == true
+        && networking["disableHostDNSEntry"] != true
+    {
+        report.warn(
+            "networking.tls.enabled",
+            "transparent proxies add TLS to the calls to the server's own address, which fails those \
+             that already use it; set networking.disableHostDNSEntry to leave them alone",
+        );
+    }
     for violation in parsed.violations {
         report.reject(path::join(root, &violation.field), violation.reason);
     }

@@ -365,6 +365,13 @@ fn dataplane_probes() {
             case(
                 with_inbound(merge(
                     inbound(),
+                    json!({"serviceProbe": {"http": {"path": "/"}, "grpc": {}}}),
+                )),
+                &[("networking.inbound[0].serviceProbe.grpc", "cannot be combined with http")],
+            ),
+            case(
+                with_inbound(merge(
+                    inbound(),
                     json!({"serviceProbe": {"interval": "0s", "timeout": "-1s",
                     "unhealthyThreshold": 0, "healthyThreshold": 0}}),
                 )),

@@ -23,6 +23,7 @@ fn vip_is_zone_local_and_read_only() {
 
 #[test]
 fn derives_hostnames_from_services() {
+    let label = "a".repeat(63);
     let long = "a".repeat(64);
     let deep = "abc.".repeat(63) + "a";
     for (service, expected, alias) in [
@@ -37,11 +38,11 @@ fn derives_hostnames_from_services() {
         ("a..b", None, None),
         (".a", None, None),
         (&long, None, None),
+        (&format!("{label}_shop_svc_80"), None, Some(&*format!("{label}.shop.svc.80.mesh"))),
         (&deep, None, None),
     ] {
-        let name = hostname(service);
-        assert_eq!(name.as_deref(), expected, "{service}");
-        assert_eq!(name.and_then(|name| dotted(&name)).as_deref(), alias, "{service}");
+        assert_eq!(hostname(service).as_deref(), expected, "{service}");
+        assert_eq!(dotted(service).as_deref(), alias, "{service}");
     }
 }
 

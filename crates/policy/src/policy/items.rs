@@ -42,7 +42,10 @@ impl Items {
                 parsed.to = outbound(spec, to.is_some_and(|section| section.is_inline));
                 parsed.inbound = inbound(spec);
                 let top: TargetRef = part(&spec["targetRef"]);
-                if kind.inbound_configures_proxy && top.kind == TargetKind::Mesh {
+                let selects_all_ports =
+                    matches!(top.kind, TargetKind::Mesh | TargetKind::Dataplane)
+                        && top.section_name.is_empty();
+                if kind.inbound_configures_proxy && selects_all_ports {
                     parsed.whole = parsed.inbound.clone();
                 }
             }

@@ -38,6 +38,9 @@ const HANDSHAKE_TIMEOUT_SECS: i64 = 15;
 const INSPECTOR_BUFFER_BYTES: u32 = 2 << 10;
 /// Envoy parses a whole read before it frees any request in it.
 const MONITORING_BUFFER_BYTES: u32 = 16 << 10;
+/// What an HTTP outbound reads from a client at a time. The reads of all uploads queue up ahead of the pings and the other
+/// requests of their upstream connection, so larger ones would make a narrow link look dead.
+const HTTP_OUTBOUND_BUFFER_BYTES: u32 = 32 << 10;
 
 pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
     let permitted = || {
@@ -58,7 +61,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             Encoded::new(listener(plan, close), refs)
         }
         Handler::Http(conf) => {
-            let listener = listener(plan, |mtls| {
+            let mut listener = listener(plan, |mtls| {
                 let mut manager = http::manager(conf, plan.direction, mtls, plan.revision);
                 if plan.is_monitoring {
                     http::limit_to_scrapes(&mut manager);
@@ -71,6 +74,10 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
                 }
                 http_filters(conf, manager, plan.mtls.as_ref().filter(|_| mtls))
             });
+            if plan.revision >= ListenerRevision::V2 && plan.direction == Direction::Outbound {
+                listener.per_connection_buffer_limit_bytes = uint32(HTTP_OUTBOUND_BUFFER_BYTES);
+            }
+
             let tracing =
                 conf.tracing.iter().map(|(tracing, _)| names::collector(&tracing.collector).into());
             let refs = References::clusters(access_log::clusters(&conf.logs).chain(tracing));

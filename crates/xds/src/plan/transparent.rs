@@ -84,7 +84,8 @@ impl<'a> Sidecar<'a> {
     fn closes_undeclared_ports(&self) -> bool {
         let listeners = self.plan.listeners.iter();
         let mut inbounds = listeners.filter(|listener| listener.direction == Direction::Inbound);
-        self.mesh.is_strict() || inbounds.any(|listener| !listener.accepts_plaintext)
+        let is_strict = self.mesh.is_strict() && !self.whole.settings.is_permissive;
+        is_strict || inbounds.any(|listener| !listener.accepts_plaintext)
     }
 
     fn add_redirect_listener(&mut self, redirect: Redirect, address: Address) {

@@ -150,6 +150,7 @@ impl Service {
                 ready: true,
                 silent: false,
                 terminating: false,
+                starting: false,
             };
             let last_resort =
                 |address: &SocketAddr| Instance { terminating: true, ..ready(address) };

@@ -84,7 +84,7 @@ impl Service {
             self.ports.extend(ports.collect::<BTreeSet<_>>().into_iter().take(MAX_PORTS));
         }
         let tag_sets =
-            self.all_tag_sets().filter(|_| !self.settings.uses_egress).cloned().collect();
+            if self.settings.uses_egress { BTreeSet::new() } else { self.started_tag_sets() };
         let protocol = Some(self.facts.protocol.map_or(protocol, |own| own.min(protocol)));
         self.facts = Arc::new(ServiceFacts { protocol, externals, tag_sets, ..facts });
     }
@@ -400,6 +400,7 @@ pub(super) fn add_egresses(
                 ready: true,
                 silent: egress.presence.is_last_resort(),
                 terminating: false,
+                starting: false,
             };
             members.insert((external.key.clone(), index), instance);
         }

@@ -56,6 +56,8 @@ pub(crate) struct Instance {
     pub(crate) silent: bool,
     /// Whether its pod is terminating, but still serves. The sidecars of this zone try it last.
     pub(crate) terminating: bool,
+    /// Whether its proxy has yet to join the mesh.
+    pub(crate) starting: bool,
 }
 
 impl Instance {
@@ -152,7 +154,7 @@ pub(crate) struct ServiceFacts {
     /// For a port, the service tags of its instances.
     pub(crate) identities: BTreeSet<Arc<str>>,
     pub(crate) externals: Vec<Arc<External>>,
-    /// If it has `externals`, the tag sets of its instances.
+    /// If it has `externals`, the tag sets of the instances that have taken over from them.
     pub(super) tag_sets: BTreeSet<Tags>,
     /// The Kubernetes Services that contribute unmeshed endpoints, even if none is ready.
     pub(crate) unmeshed: Vec<ClusterAddress>,
@@ -374,6 +376,16 @@ impl Service {
     pub(super) fn all_tag_sets(&self) -> impl Iterator<Item = &Tags> {
         let remote = self.remotes().flat_map(|remote| remote.sets.iter().map(|(tags, _)| &**tags));
         self.members.sets.keys().map(|tags| &**tags).chain(remote)
+    }
+
+    /// Like [`all_tag_sets`](Self::all_tag_sets), but without the instances that are starting.
+    pub(super) fn started_tag_sets(&self) -> BTreeSet<Tags> {
+        let started = self.members.instances.values().filter(|instance| !instance.starting);
+        let mut sets = BTreeSet::from_iter(started.map(|instance| &*instance.tags));
+        for remote in self.remotes() {
+            sets.extend(remote.sets.iter().map(|(tags, _)| &**tags));
+        }
+        sets.into_iter().cloned().collect()
     }
 
     /// Returns [`ServiceFacts::namespaces`]. The egresses that stand for `externals` have their tags, but no namespace.

@@ -412,6 +412,7 @@ impl World {
                 ready,
                 silent,
                 terminating,
+                starting: resource.is_starting(),
             };
             let (world, id) = (self.meshes.entry(mesh.clone()).or_default(), (key.clone(), index));
             for port in world.ports_of(&id, &instance) {

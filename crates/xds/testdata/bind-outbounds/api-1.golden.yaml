@@ -1076,6 +1076,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:240.1.0.1:80
+    perConnectionBufferLimitBytes: 32768
     trafficDirection: OUTBOUND
   "outbound:240.1.0.2:80":
     address:
@@ -1211,6 +1212,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:240.1.0.5:80
+    perConnectionBufferLimitBytes: 32768
     trafficDirection: OUTBOUND
   "outbound:255.254.0.3:80":
     address:
@@ -1321,6 +1323,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:255.254.0.3:80
+    perConnectionBufferLimitBytes: 32768
     trafficDirection: OUTBOUND
 routes:
   "inbound:10.0.0.2:8080":

@@ -822,6 +822,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:127.0.0.1:9001
+    perConnectionBufferLimitBytes: 32768
     trafficDirection: OUTBOUND
   "outbound:240.1.0.1:80":
     address:
@@ -932,6 +933,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:240.1.0.1:80
+    perConnectionBufferLimitBytes: 32768
     trafficDirection: OUTBOUND
   "outbound:240.1.0.2:80":
     address:
@@ -1042,6 +1044,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:240.1.0.2:80
+    perConnectionBufferLimitBytes: 32768
     trafficDirection: OUTBOUND
   "outbound:240.1.0.5:80":
     address:
@@ -1152,6 +1155,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:240.1.0.5:80
+    perConnectionBufferLimitBytes: 32768
     trafficDirection: OUTBOUND
   "outbound:255.254.0.3:80":
     address:
@@ -1262,6 +1266,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:255.254.0.3:80
+    perConnectionBufferLimitBytes: 32768
     trafficDirection: OUTBOUND
 routes:
   "inbound:10.0.0.1:8080":

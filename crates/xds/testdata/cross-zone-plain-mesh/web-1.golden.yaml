@@ -556,6 +556,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:127.0.0.1:9001
+    perConnectionBufferLimitBytes: 32768
     trafficDirection: OUTBOUND
   "outbound:127.0.0.1:9002":
     address:
@@ -690,6 +691,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:127.0.0.1:9004
+    perConnectionBufferLimitBytes: 32768
     trafficDirection: OUTBOUND
 routes:
   "inbound:10.0.0.1:8080":

@@ -446,6 +446,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-1200000ms-headers-0ms
     name: outbound:127.0.0.1:9001
+    perConnectionBufferLimitBytes: 32768
     trafficDirection: OUTBOUND
   "outbound:127.0.0.1:9002":
     address:

@@ -341,7 +341,6 @@ impl Planner<'_> {
             ..Admission::new(snapshot, role, id, now)
         };
         let mut document = self.document(key, proxy);
-        set_starting_label(&mut document, proxy);
         if key.kind().is_zone_proxy() {
             document.labels.extend(credential_label(proxy));
         }
@@ -390,23 +389,29 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Returns a proxy's document with application health applied. After a restart, uses the stored
-    /// health until the agent reports.
+    /// Returns a proxy's document with its application's health, and the label `starting` if it is due.
     fn document(&mut self, key: &Key, proxy: &ConnectedProxy) -> Document {
+        let mut document = proxy.verified.document().unpack();
+        let mut report = proxy.report.clone();
+
+        // After a restart, the stored health holds until the agent reports. That of a pod comes from Kubernetes.
         let settled_at = self.context.settled_at;
-        let document = proxy.verified.document().unpack();
-        if let Some(report) = &proxy.report {
-            return health::apply(&document, report).unwrap_or(document);
+        let is_pod = document.labels.contains_key(POD_UID_LABEL);
+        if report.is_none() && self.context.now < settled_at && !is_pod {
+            report = self.snapshot.get(key).map(|stored| health::stored_report(stored).into());
         }
-        // The health of a pod comes from Kubernetes, so its document is already current.
-        if self.context.now < settled_at && !document.labels.contains_key(POD_UID_LABEL) {
-            let last_report = self.snapshot.get(key).map(|stored| health::stored_report(stored));
-            if let Some(document) =
-                last_report.and_then(|last_report| health::apply(&document, &last_report))
-            {
+
+        let report = report.unwrap_or_default();
+        if let Some(with_health) = health::apply(&document, &report) {
+            document = with_health;
+            if proxy.report.is_none() {
                 self.replan_at(key, settled_at);
-                return document;
             }
+        }
+
+        set_starting_label(&mut document, proxy);
+        if health::is_on_standby(&report) {
+            document.labels.insert(labels::STARTING.to_owned(), "true".to_owned());
         }
         document
     }

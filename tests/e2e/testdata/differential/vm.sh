@@ -79,8 +79,10 @@ table inet firewall {
     }
     chain output {
         type filter hook output priority filter; policy drop;
+        meta skuid 1235 ip daddr 240.0.0.0/4 meta l4proto tcp reject with tcp reset
         oif lo accept
         ct state established,related accept
+        meta skuid { 1234, 1235 } meta l4proto tcp reject with tcp reset
         tcp dport 8086 reject with tcp reset
         tcp dport 8088 meta skuid != 0 reject with tcp reset
         tcp dport 8089 meta skuid != { 0, 5678 } reject with tcp reset

@@ -410,6 +410,25 @@
     remedy: Correct the response, or declare the port's protocol as `tcp`.
     remedied: http --fail sloppy-tcp.$DOMAIN:7005
 
+- name: response-before-the-whole-request
+  pace: once
+  setup: |
+    upload() { # host, port
+        {
+            printf '%s\r\n' 'POST / HTTP/1.1' 'Host: web' 'Content-Length: 50000000' '' >&3 &&
+                timeout 20 head -c 50000000 /dev/zero >&3 && echo sent
+        } 3<>/dev/tcp/$1/$2
+    }
+  call: or_failed upload web.$DOMAIN 8080
+  expect: sent
+  difference:
+    description: >-
+      An HTTP/1.1 server that responds before it has read the whole request gets no more of it. **An upload that it acknowledges early is lost,** and
+      a client that is still sending can get a reset instead of the response. A request is also cancelled if its client closes without waiting for the response.
+    output: failed
+    remedy: Declare the port's protocol as `tcp`.
+    remedied: upload raw.$DOMAIN 8081
+
 - name: server-closes-with-unread-data
   pace: once
   setup: |
@@ -560,6 +579,21 @@
     remedy: Allow the proxy's user too.
     remedied: http $OUTSIDE:8089
 
+- name: firewall-blocks-user
+  only: vm
+  sample: true
+  setup: |
+    call_as() { setpriv --reuid $1 curl -q --silent --noproxy '*' --max-time 20 web.$DOMAIN:8080; }
+  call: or_failed call_as 1234
+  expect: failed
+  difference:
+    description: >-
+      Mesh names and the host names of ExternalServices resolve to VIPs, which are routed through the loopback interface. **A firewall that accepts
+      all loopback traffic lets every local user call them,** as the proxy's user.
+    output: hello
+    remedy: Before that rule, reject 240.0.0.0/4 for the users who must not.
+    remedied: or_failed call_as 1235
+
 - name: bound-source-address
   only: vm
   sample: true
@@ -590,7 +624,9 @@
   call: socat -t 20 - TCP:checksum.$DOMAIN:7000 </dev/null 2>/dev/null
   expect: 4294967295 0
   difference:
-    description: In `PERMISSIVE` mode, Envoy can drop a plaintext connection whose client closes its side before any response.
+    description: >-
+      In permissive mode, a plaintext connection is dropped if its client closes its side without sending anything. One that sends data and closes at once
+      loses it only if the proxy takes more than 200 ms to accept it, or if the kernel cannot rewrite packets.
     output: ''
     remedy: List the port in `--exclude-inbound-ports` while it has such callers.
     remedied: socat -t 20 - TCP:$SERVER:7002 </dev/null

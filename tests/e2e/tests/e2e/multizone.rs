@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use higuma_e2e::*;
+use hyper::server::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -78,11 +80,12 @@ async fn serve_status(listener: TcpListener, status: Arc<AtomicU16>) -> Result<(
 }
 
 /// Returns a zone with the client `web`, and one whose service `api` has an instance `flaky` without an application.
-fn with_flaky_instance() -> Topology {
+fn with_flaky_instance(mut probe: Value) -> Topology {
+    probe["timeout"] = json!("10s");
     let inbound = json!({
         "port": port::INBOUND, "serviceAddress": "$LOCAL", "servicePort": port::APP,
         "tags": {"kuma.io/service": "api", "kuma.io/protocol": "http"},
-        "serviceProbe": {"timeout": "10s", "http": {"path": "/health"}},
+        "serviceProbe": probe,
     });
     let networking = json!({"address": "$ADDRESS", "inbound": [inbound]});
     let dataplane =
@@ -99,7 +102,7 @@ fn with_flaky_instance() -> Topology {
 
 #[tokio::test]
 async fn instance_that_fails_its_http_probe_leaves_the_ingress() -> Result<()> {
-    let lab = Lab::loopback(with_flaky_instance()).await?;
+    let lab = Lab::loopback(with_flaky_instance(json!({"http": {"path": "/health"}}))).await?;
     let status = Arc::new(AtomicU16::new(200));
     let mut server = JoinSet::new();
     server.spawn(serve_status(lab.local("flaky", port::APP)?.listen()?, status.clone()));
@@ -125,9 +128,72 @@ async fn instance_that_fails_its_http_probe_leaves_the_ingress() -> Result<()> {
     lab.finish()
 }
 
+/// Answers gRPC health checks with the current `status`, in which 1 is `SERVING`.
+async fn serve_grpc_health(listener: TcpListener, status: Arc<AtomicU16>) -> Result<()> {
+    let mut connections = JoinSet::new();
+    loop {
+        let (stream, _) = listener.accept().await?;
+        let status = status.clone();
+        // The request and the response are encoded like wrappers of a string and of a number.
+        let check = tower::service_fn(move |request: tonic::Request<String>| {
+            assert_eq!(request.get_ref(), "shop.Api");
+            let status = u32::from(status.load(Ordering::Relaxed));
+            std::future::ready(Ok(tonic::Response::new(status)))
+        });
+        let service = hyper::service::service_fn(move |request| {
+            let check = check.clone();
+            let mut grpc = tonic::server::Grpc::new(tonic_prost::ProstCodec::default());
+            async move { anyhow::Ok(grpc.unary(check, request).await) }
+        });
+        let server = http2::Builder::new(TokioExecutor::new());
+        connections.spawn(server.serve_connection(TokioIo::new(stream), service));
+    }
+}
+
+#[tokio::test]
+async fn instance_that_fails_its_grpc_probe_leaves_the_ingress() -> Result<()> {
+    const SERVING: u16 = 1;
+    const NOT_SERVING: u16 = 2;
+
+    let lab = Lab::loopback(with_flaky_instance(json!({"grpc": {"service": "shop.Api"}}))).await?;
+    let status = Arc::new(AtomicU16::new(SERVING));
+    let mut server = JoinSet::new();
+    server.spawn(serve_grpc_health(lab.local("flaky", port::APP)?.listen()?, status.clone()));
+
+    check_leaves_and_returns(&lab, &status, NOT_SERVING).await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn instance_that_fails_its_tcp_probe_leaves_the_ingress() -> Result<()> {
+    let probe = json!({"tcp": {"send": "GET / HTTP/1.1\r\n\r\n", "receive": " 200 "}});
+    let lab = Lab::loopback(with_flaky_instance(probe)).await?;
+    let status = Arc::new(AtomicU16::new(200));
+    let mut server = JoinSet::new();
+    server.spawn(serve_status(lab.local("flaky", port::APP)?.listen()?, status.clone()));
+
+    check_leaves_and_returns(&lab, &status, HANG).await?;
+    lab.finish()
+}
+
+/// Checks that the ingress omits `flaky` only while its `status` is `failing`.
+async fn check_leaves_and_returns(lab: &Lab, status: &AtomicU16, failing: u16) -> Result<()> {
+    let ingress = lab.envoy_admin("ingress-west")?;
+    let flaky = format!("{}:{}", lab.address("flaky")?, port::INBOUND);
+    let is_endpoint = async || Ok(ingress.get("/clusters").await?.body.contains(&flaky));
+    wait_eq("flaky is an endpoint", true, &is_endpoint).await?;
+
+    let healthy = status.swap(failing, Ordering::Relaxed);
+    wait_eq("flaky is an endpoint", false, &is_endpoint).await?;
+    assert_eq!(lab.upstream("web", "api")?.get("/").await?.instance()?, "api");
+
+    status.store(healthy, Ordering::Relaxed);
+    wait_eq("flaky is an endpoint", true, &is_endpoint).await
+}
+
 #[tokio::test]
 async fn caller_behind_an_ingress_leaves_an_instance_that_hangs() -> Result<()> {
-    let lab = Lab::loopback(with_flaky_instance()).await?;
+    let lab = Lab::loopback(with_flaky_instance(json!({"http": {"path": "/health"}}))).await?;
     let status = Arc::new(AtomicU16::new(200));
     let mut server = JoinSet::new();
     server.spawn(serve_status(lab.local("flaky", port::APP)?.listen()?, status.clone()));

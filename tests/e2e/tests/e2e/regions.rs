@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 
 use higuma_e2e::*;
 use rand::distr::{Alphanumeric, SampleString as _};
-use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Child;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use crate::support::*;
 
@@ -346,6 +348,59 @@ async fn zone_catches_up_over_narrow_link() -> Result<()> {
     }
     eventually("check passes in the zone", || lab.cli_at("east", "check").ok()).await?;
     lab.cli_at("east", "get traffic-permissions").prints("later-3").await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn uploads_that_fill_a_narrow_link_succeed() -> Result<()> {
+    const UPLOADS: usize = 12;
+    /// Together, they take 20 s.
+    const UPLOAD_BYTES: usize = 800_000;
+
+    require!(Namespaces);
+    let topology = Topology::new()
+        .zone("east", 1)
+        .workload("east", Workload::new("web").upstream("api"))
+        .workload("east", Workload::new("api").without_app());
+    let lab = Lab::namespaces(topology).await?;
+
+    // It never responds, because any frame would show that the connection is alive.
+    let application = lab.local("api", port::APP)?.listen()?;
+    let admin = lab.envoy_admin("web")?;
+    let api = lab.address("api")?.to_string();
+    let is_endpoint = async || Ok(admin.get("/clusters").await?.body.contains(&api));
+    wait_eq("api is an endpoint", true, is_endpoint).await?;
+
+    let link = Link { bits_per_second: Some(4_000_000), ..Link::default() };
+    lab.set_one_way_links("web", "api", link)?;
+
+    let mut clients = Vec::new();
+    let mut tasks = JoinSet::new();
+    for _ in 0..UPLOADS {
+        let (reader, mut writer) = lab.upstream("web", "api")?.connect().await?.into_split();
+        clients.push(reader);
+        tasks.spawn(async move {
+            let head =
+                format!("POST / HTTP/1.1\r\nhost: api\r\ncontent-length: {UPLOAD_BYTES}\r\n\r\n");
+            writer.write_all(head.as_bytes()).await?;
+            writer.write_all(&vec![0; UPLOAD_BYTES]).await?;
+            writer.forget();
+            anyhow::Ok(None)
+        });
+    }
+    for _ in 0..UPLOADS {
+        let (mut stream, _) = timeout(Duration::from_secs(100), application.accept()).await??;
+        tasks.spawn(async move {
+            let read = stream.read_exact(&mut vec![0; UPLOAD_BYTES]).await;
+            read.context("an upload was cut off")?;
+            Ok(Some(stream))
+        });
+    }
+
+    // The connections stay open until all uploads have arrived.
+    for result in tasks.join_all().await {
+        result?;
+    }
     lab.finish()
 }
 

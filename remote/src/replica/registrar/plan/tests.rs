@@ -207,8 +207,13 @@ async fn reports_that_change_nothing_count_toward_the_rate() {
 
     // Each counts as 455 kB, of the 19.7 MB in a minute's quota.
     for port in 1..=45 {
-        let health =
-            InboundHealth { port, address: String::new(), ready: true, service_address: None };
+        let health = InboundHealth {
+            port,
+            address: String::new(),
+            ready: true,
+            on_standby: false,
+            service_address: None,
+        };
         fixture.connected.get_mut(&key).unwrap().set_report(&[health].into());
         fixture.step(0, "cp");
     }
@@ -290,7 +295,8 @@ fn keeps_stored_health_during_start_grace() {
         stored.decode::<Dataplane>().unwrap().networking.inbound[0].is_ready()
     };
     let (port, address) = (80, String::new());
-    let unready = InboundHealth { port, address, ready: false, service_address: None };
+    let unready =
+        InboundHealth { port, address, ready: false, on_standby: false, service_address: None };
     fixture.connected.get_mut(&key).unwrap().set_report(&[unready].into());
     fixture.step(40, "before");
     assert!(!is_ready(&fixture));

@@ -6,6 +6,7 @@
 - manifest: external-service.yaml
   repeat: true
   changes: [{run: web get example.mesh, expect: output=example.com}]
+  keeps: [{run: 'web get https://example.com', expect: output=example.com}]
 
 - manifest: external-services.md#declare-a-service
   given:

@@ -65,6 +65,11 @@ async fn install_is_atomic_and_reversible() -> Result<()> {
     }
     lab.cli_on("vm", dp).exits(1).await?.assert_stderr("does not redirect traffic");
 
+    let with_saved_copy = "mount -t tmpfs tmpfs /var/lib && mkdir /var/lib/nftables && \
+                           cp saved.nft /var/lib/nftables && exec \"$0\" uninstall transparent-proxy";
+    let uninstall = lab.exec("vm", "unshare").args(["--mount", "sh", "-c", with_saved_copy]);
+    uninstall.args([binary()?]).fails(1, "/var/lib/nftables/saved.nft has a copy").await?;
+
     for program in ["iptables-nft", "iptables-legacy"] {
         let chain =
             |action| lab.exec("vm", program).args(["-t", "nat", action, "KUMA_MESH_OUTBOUND"]);

@@ -115,6 +115,56 @@ async fn other_ports_of_an_external_service_follow_the_passthrough_settings() ->
     lab.finish()
 }
 
+#[tokio::test]
+async fn external_server_gets_calls_until_its_proxy_has_joined() -> Result<()> {
+    const INSTALL: &str = "install transparent-proxy --proxy-user 5678 --no-persist";
+
+    require!(Namespaces, Binary("nft"), Binary("curl"));
+    let topology = Topology::new()
+        .zone("east", 1)
+        .workload("east", Workload::new("web").transparent())
+        .workload("east", Workload::new("api").transparent());
+    let lab = Lab::namespaces(topology).await?;
+    lab.apply(&format!("{MTLS_MESH}    mode: PERMISSIVE")).await?;
+
+    // The lab installs the rules before each start of the proxy, so it must start by other means.
+    let proxy = lab.pid("api-dp")?;
+    let arguments = std::fs::read_to_string(format!("/proc/{proxy}/cmdline"))?;
+    lab.stop("api-dp").await?;
+    lab.cli_on("api", "uninstall transparent-proxy").ok().await?;
+
+    let networking = json!({"address": format!("{}:8080", lab.address("api")?)});
+    let tags = json!({"kuma.io/service": "api", "kuma.io/protocol": "http"});
+    let external =
+        json!({"type": "ExternalService", "name": "api", "networking": networking, "tags": tags});
+    lab.apply(&external.to_string()).await?;
+    assert_eq!(instance(&lab, "web", "api.mesh").await?, "api");
+
+    lab.cli_on("api", &format!("{INSTALL} --standby")).ok().await?;
+    let as_proxy = "--reuid 5678 --inh-caps +dac_override --ambient-caps +dac_override";
+    let command = lab.exec("api", "setpriv").args(as_proxy.split(' '));
+    let _proxy = command.args(arguments.split_terminator('\0')).into_command()?.spawn()?;
+    let is_starting = async || {
+        let dataplane = lab.cli("get dataplane api -o yaml").ok().await?;
+        ensure!(dataplane.stdout.contains("inbound"), "{dataplane}");
+        Ok(dataplane.stdout.contains("higuma.io/starting"))
+    };
+    wait_eq("api is starting", true, &is_starting).await?;
+    lab.cli("wait --timeout 100s").ok().await?;
+    curl(&lab, "web", "api.mesh").args(["--fail"]).ok().await?;
+
+    lab.cli_on("api", &format!("{INSTALL} --wait")).ok().await?;
+    wait_eq("api is starting", false, &is_starting).await?;
+    eventually("web calls api with mTLS", || async {
+        curl(&lab, "web", "api.mesh").args(["--fail"]).ok().await?;
+        let stats = curl(&lab, "api", "127.0.0.1:9901/stats?usedonly&filter=ssl.handshake");
+        ensure!(!stats.ok().await?.stdout.is_empty(), "api has seen no handshake");
+        Ok(())
+    })
+    .await?;
+    lab.finish()
+}
+
 fn tcp_passthrough(host: Ipv4Addr, ports: &[u16]) -> String {
     let to_match = |port| json!({"type": "IP", "value": host, "port": port, "protocol": "tcp"});
     let matches = Value::from_iter(ports.iter().map(to_match));

@@ -1,8 +1,12 @@
 //! Calls by name between two zones, and the connections that have no listener of their own.
 
+use std::io::Write as _;
 use std::net::{TcpListener, TcpStream};
+use std::time::Duration;
 
 use higuma_e2e::*;
+use tokio::io::AsyncReadExt as _;
+use tokio::time::timeout;
 
 use super::{CURL_RESOLVE_FAILED, assert_refused, instance, resolve};
 use crate::support::wait_eq;
@@ -124,6 +128,7 @@ async fn other_connections_pass_through_or_are_refused() -> Result<()> {
         assert_refused(&lab, "solo", url).await?;
     }
     lab.wait_for_log("api-dp", "9090 was refused: mTLS is strict").await?;
+    check_permissive_policy(&lab).await?;
 
     lab.apply(&format!(
         "{MTLS_MESH}    mode: PERMISSIVE\nnetworking: {{outbound: {{passthrough: false}}}}"
@@ -146,6 +151,64 @@ async fn other_connections_pass_through_or_are_refused() -> Result<()> {
 
     check_unnumbered_interface(&lab).await?;
     check_bypassed_inbound(&lab).await?;
+    lab.finish()
+}
+
+/// A permissive MeshTLS opens the undeclared ports of `api` only if it is not limited to one inbound.
+async fn check_permissive_policy(lab: &Lab) -> Result<()> {
+    let api = lab.address("api")?;
+    let inbound = format!("{api}:8080");
+    let undeclared = format!("{api}:9090");
+    let permit = async |target: Value| {
+        let spec = json!({"targetRef": target, "rules": [{"default": {"mode": "Permissive"}}]});
+        lab.apply(&json!({"type": "MeshTLS", "name": "plaintext", "spec": spec}).to_string()).await
+    };
+
+    permit(json!({"kind": "Dataplane", "name": "api", "sectionName": "8080"})).await?;
+    assert_eq!(instance(lab, "solo", &inbound).await?, "api");
+    assert_refused(lab, "solo", &undeclared).await?;
+
+    for target in [json!({"kind": "Dataplane", "name": "api"}), json!({"kind": "Mesh"})] {
+        permit(target).await?;
+        assert_eq!(instance(lab, "solo", &undeclared).await?, "admin");
+    }
+
+    lab.cli("delete meshtls plaintext --yes --wait").ok().await?;
+    assert_refused(lab, "solo", &undeclared).await
+}
+
+#[tokio::test]
+async fn plaintext_client_can_send_and_close_at_once() -> Result<()> {
+    const CLIENTS: usize = 20;
+
+    require!(Namespaces, Binary("nft"));
+    let sink = Workload::new("sink").tag("kuma.io/protocol", "tcp").transparent().without_app();
+    let lab = Lab::namespaces(Topology::new().zone("solo", 1).workload("solo", sink)).await?;
+    lab.apply(&format!("{MTLS_MESH}    mode: PERMISSIVE")).await?;
+
+    let server = lab.network("sink")?.enter(|| TcpListener::bind("0.0.0.0:8080"))?;
+    server.set_nonblocking(true)?;
+    let server = tokio::net::TcpListener::from_std(server)?;
+    let inbound = (lab.address("sink")?, 8080);
+    let client = lab.network("solo")?;
+
+    // A proxy that stalls for 200 ms still loses some. Without the rule for early closes, it loses most.
+    eventually("all messages of a batch arrive", || async {
+        let message = rand::random::<u64>().to_be_bytes();
+        for _ in 0..CLIENTS {
+            client.enter(|| TcpStream::connect(inbound)?.write_all(&message))?;
+        }
+
+        let mut received = 0;
+        while received < CLIENTS {
+            let (mut stream, _) = timeout(Duration::from_secs(5), server.accept()).await??;
+            let mut data = Vec::new();
+            stream.read_to_end(&mut data).await?;
+            received += usize::from(data == message);
+        }
+        Ok(())
+    })
+    .await?;
     lab.finish()
 }
 

@@ -336,7 +336,16 @@ impl<'a> Nodes<'a> {
     async fn check_uninstallation(&self) -> Result<()> {
         let cluster = self.cluster;
         let load = self.start_load();
-        cluster.run(&format!("{UPGRADE} --wait --set cni.enabled=false")).await?;
+        cluster.run(&format!("{UPGRADE} --wait --set cni.draining=true")).await?;
+        super::wait_for_release(cluster, ZONE).await?;
+        let error =
+            self.try_create("meshed", json!({})).await.err().context("the pod was admitted")?;
+        ensure!(format!("{error:#}").contains("violates PodSecurity"), "{error:#}");
+        cluster.on_node(&format!("grep higuma {CONFLIST}")).await?;
+
+        cluster
+            .run(&format!("{UPGRADE} --wait --set cni.enabled=false,cni.draining=false"))
+            .await?;
         cluster.wait_for(&format!("{AGENTS} 2>&1"), "No resources").await?;
 
         let clean_up = format!(
@@ -345,13 +354,7 @@ impl<'a> Nodes<'a> {
         cluster.on_node(&clean_up).await?;
         cluster.on_second_node(&clean_up).await?;
         self.check_new_plain_pod().await?;
-        load.finish().await?;
-
-        super::wait_for_release(cluster, ZONE).await?;
-        let error =
-            self.try_create("meshed", json!({})).await.err().context("the pod was admitted")?;
-        ensure!(format!("{error:#}").contains("violates PodSecurity"), "{error:#}");
-        Ok(())
+        load.finish().await.map(drop)
     }
 }
 
