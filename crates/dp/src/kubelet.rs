@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::{Admin, AdminAddress, ControlPlane, ProxyDocument, call};
 
@@ -232,17 +232,37 @@ async fn drained(State(kubelet): State<Arc<Kubelet>>, Query(query): Query<DrainQ
     drop(timeout(limit, wait_for_drain(&kubelet)).await);
 }
 
-async fn wait_for_drain(kubelet: &Kubelet) {
-    let confirmed = async {
-        let _permit = kubelet.drains.acquire().await;
-        for address in kubelet.control_plane.addresses().iter() {
-            let response = kubelet.control_plane.post(address, "/drained", &kubelet.proxy).await;
-            if response.is_ok_and(|response| response.status.is_success()) {
-                return;
-            }
+/// The zone's response to `POST /drained`.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct DrainResponse {
+    /// The pod's actual grace period, which `kubectl drain --grace-period` can shorten.
+    grace_seconds: Option<u32>,
+}
+
+/// Waits until the proxies of the zone have stopped using the pod.
+async fn wait_for_zone(kubelet: &Kubelet) -> DrainResponse {
+    let _permit = kubelet.drains.acquire().await;
+    for address in kubelet.control_plane.addresses().iter() {
+        let response = kubelet.control_plane.post(address, "/drained", &kubelet.proxy).await;
+        if let Ok(response) = response
+            && response.status.is_success()
+        {
+            return serde_json::from_slice(&response.body).unwrap_or_default();
         }
-    };
-    drop(timeout(DRAIN_TIMEOUT, confirmed).await);
+    }
+    DrainResponse::default()
+}
+
+async fn wait_for_drain(kubelet: &Kubelet) {
+    let started = Instant::now();
+    let response = timeout(DRAIN_TIMEOUT, wait_for_zone(kubelet)).await.unwrap_or_default();
+
+    let mut deadline = Instant::now() + CALLERS_TIMEOUT;
+    if let Some(seconds) = response.grace_seconds {
+        deadline = deadline.min(started + Duration::from_secs(seconds.into()) / 2);
+    }
+
     // A caller in another zone or without a proxy uses its connection until a response ends it.
     let disconnected = async {
         let _poller = kubelet.poller.lock().await;
@@ -250,7 +270,7 @@ async fn wait_for_drain(kubelet: &Kubelet) {
             sleep(CALLERS_POLL_INTERVAL).await;
         }
     };
-    drop(timeout(CALLERS_TIMEOUT, disconnected).await);
+    drop(timeout_at(deadline, disconnected).await);
 }
 
 async fn probe(

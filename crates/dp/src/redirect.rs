@@ -204,7 +204,8 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     if host::filters_by_owner()? {
         notes.push(format!(
             "warning: this host has rules for specific users or groups. The proxy repeats an \
-             application's connections as user {}, so allow that user the same destinations. Rules \
+             application's connections as user {}, so allow that user the same destinations, or \
+             list users with their own routes or source addresses in --exclude-users. Rules \
              that accept all loopback traffic let any user call mesh names: first reject 240.0.0.0/4 \
              for those who must not",
             args.proxy_user

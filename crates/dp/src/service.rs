@@ -55,17 +55,25 @@ pub struct ServiceArgs {
     protocol: Option<String>,
     /// Take the instance out of service while GET PATH fails
     ///
-    /// The agent requests it every second, and expects a status from 200 to 399.
+    /// The agent requests it every second, and expects a status from 200 to 399, or 429.
     #[arg(long, env = "HIGUMA_DP_HEALTH_PATH", value_name = "PATH", hide_short_help = true)]
     #[arg(requires = "port", conflicts_with = "no_health_checks")]
     health_path: Option<String>,
     /// Take the instance out of service while its gRPC health service is not SERVING
     ///
-    /// The agent calls grpc.health.v1.Health/Check every second. Without SERVICE, it asks about the server as a whole.
-    #[arg(long, env = "HIGUMA_DP_HEALTH_GRPC", value_name = "SERVICE", hide_short_help = true)]
-    #[arg(num_args = 0..=1, default_missing_value = "")]
+    /// The agent calls grpc.health.v1.Health/Check every second.
+    #[arg(long, env = "HIGUMA_DP_HEALTH_GRPC", hide_short_help = true)]
     #[arg(requires = "port", conflicts_with_all = ["no_health_checks", "health_path"])]
-    health_grpc: Option<String>,
+    health_grpc: bool,
+    /// The gRPC service that --health-grpc asks about [default: the whole server]
+    #[arg(
+        long,
+        env = "HIGUMA_DP_HEALTH_GRPC_SERVICE",
+        value_name = "NAME",
+        hide_short_help = true
+    )]
+    #[arg(requires = "health_grpc")]
+    health_grpc_service: Option<String>,
     /// Tag for policies to select (repeatable)
     #[arg(long, env = "HIGUMA_DP_TAG", value_name = "KEY=VALUE")]
     #[arg(value_delimiter = ',', value_parser = parse_tag)]
@@ -224,7 +232,8 @@ impl ServiceArgs {
             if let Some(path) = &self.health_path {
                 inbound["serviceProbe"] = json!({"http": {"path": path}});
             }
-            if let Some(service) = &self.health_grpc {
+            if self.health_grpc {
+                let service = self.health_grpc_service.as_deref().unwrap_or_default();
                 inbound["serviceProbe"] = json!({"grpc": {"service": service}});
             }
             networking["inbound"] = json!([inbound]);

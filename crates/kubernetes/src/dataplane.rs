@@ -422,10 +422,31 @@ impl Builder<'_> {
         // The pod's SPIFFE ID needs it, however long it is.
         all.insert(VERIFIED_ACCOUNT_LABEL.to_owned(), service_account.clone());
         if self.pod.is_terminating {
-            let state = if self.pod.is_ready { labels::SERVING } else { "unready" };
+            let state = if self.serves_while_terminating() { labels::SERVING } else { "unready" };
             all.insert(labels::TERMINATING.to_owned(), state.to_owned());
         }
+        if let Some(seconds) = self.pod.grace_seconds {
+            all.insert(labels::GRACE_SECONDS.to_owned(), seconds.to_string());
+        }
         all
+    }
+
+    /// Returns whether the pod passes its readiness probe, or one of its Services ignores that.
+    fn serves_while_terminating(&self) -> bool {
+        if self.pod.is_ready {
+            return true;
+        }
+
+        let PodIdentity { namespace, name, .. } = self.identity;
+        for service in self.stored_inbounds().iter().filter_map(|it| it.tags.get(SERVICE_NAME_TAG))
+        {
+            for slice in self.cluster.slices_of(namespace, service) {
+                if slice.state_of(name, self.pod).is_some_and(|it| it != EndpointState::NotReady) {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
     fn tags(&self, service: &str) -> Tags {

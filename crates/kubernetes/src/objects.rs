@@ -112,6 +112,8 @@ pub(crate) struct Pod {
     /// Its `Ready` condition.
     pub(crate) is_ready: bool,
     pub(crate) is_terminating: bool,
+    /// How long it may take to terminate. Its deletion can override the pod's own setting.
+    pub(crate) grace_seconds: Option<i64>,
 }
 
 impl Pod {
@@ -177,6 +179,7 @@ impl Retained for Pod {
             ports: ports.take(MAX_NAMED_PORTS).collect(),
             is_ready,
             is_terminating: metadata.deletion_timestamp.is_some(),
+            grace_seconds: metadata.deletion_grace_period_seconds,
         })
     }
 }
@@ -352,7 +355,7 @@ pub(crate) struct PodEndpoint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum EndpointState {
     Ready,
-    /// It still passes its readiness probe.
+    /// It still passes its readiness probe, or its Service ignores that.
     Terminating,
     NotReady,
 }
@@ -360,7 +363,9 @@ pub(crate) enum EndpointState {
 impl EndpointState {
     fn parse(conditions: &Value) -> Self {
         if conditions["terminating"] == true {
-            return if conditions["serving"] == false { Self::NotReady } else { Self::Terminating };
+            // It stays ready only with `publishNotReadyAddresses`.
+            let is_serving = conditions["serving"] != false || conditions["ready"] == true;
+            return if is_serving { Self::Terminating } else { Self::NotReady };
         }
         if conditions["ready"] == false { Self::NotReady } else { Self::Ready }
     }

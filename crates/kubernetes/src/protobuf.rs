@@ -220,6 +220,8 @@ struct ObjectMeta {
     resource_version: Bytes,
     #[prost(message, optional, tag = "9")]
     deletion_timestamp: Option<Time>,
+    #[prost(int64, optional, tag = "10")]
+    deletion_grace_period_seconds: Option<i64>,
     #[prost(message, repeated, tag = "11")]
     labels: Vec<MapEntry>,
     #[prost(message, repeated, tag = "12")]
@@ -257,6 +259,7 @@ impl From<ObjectMeta> for meta::ObjectMeta {
             uid: optional(&metadata.uid),
             resource_version: optional(&metadata.resource_version),
             deletion_timestamp: metadata.deletion_timestamp.map(to_time),
+            deletion_grace_period_seconds: metadata.deletion_grace_period_seconds,
             labels: Some(string_map(&metadata.labels)),
             annotations: Some(string_map(&metadata.annotations)),
             owner_references: Some(metadata.owner_references.iter().map(to_owner).collect()),

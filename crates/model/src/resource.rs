@@ -256,6 +256,8 @@ pub mod labels {
     pub const TERMINATING: &str = "higuma.io/terminating";
     /// The value of [`MANAGED_BY`] on the MeshService of a Kubernetes Service, as in Kuma.
     pub const SERVICE_CONTROLLER: &str = "k8s-controller";
+    /// Set with [`TERMINATING`]: the seconds that the pod has to terminate.
+    pub const GRACE_SECONDS: &str = "higuma.io/grace-seconds";
     /// A value of [`TERMINATING`].
     pub const SERVING: &str = "serving";
     /// Set to `true` by a user, so that a write replaces a resource that has another source.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use higuma_api::enforcement::LIMITS_CONNECTIONS_KEY;
 use higuma_api::rejection::NOT_REGISTERED;
+use higuma_model::labels::GRACE_SECONDS;
 use higuma_model::spec::SERVICE_TAG;
 use higuma_model::{Document, Key, MAX_RESOURCE_BYTES, Rejection, Resource, UniqueKeys, Violation};
 use higuma_rest::{Action, ApiError};
@@ -333,7 +334,12 @@ async fn drained(
     let confirmed = wait_for_proxies(&zone, &key, |stored| {
         stored.is_none_or(|stored| health::stored_report(stored).iter().all(|it| !it.ready))
     });
-    Ok(Json(json!({"confirmed": confirmed.await})))
+    let confirmed = confirmed.await;
+
+    let snapshot = zone.store.snapshot();
+    let label = snapshot.get(&key).and_then(|stored| stored.labels.get(GRACE_SECONDS));
+    let grace_seconds = label.and_then(|seconds| seconds.parse::<u32>().ok());
+    Ok(Json(json!({"confirmed": confirmed, "graceSeconds": grace_seconds})))
 }
 
 /// Waits until the stored proxy meets a condition, and the zone's other proxies have applied that.

@@ -5,8 +5,8 @@ use std::fmt;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use higuma_model::spec::{Inbound, Protocol, TcpProbe};
-use http::Request;
 use http::header::{HOST, USER_AGENT};
+use http::{Request, StatusCode};
 use http_body_util::Empty;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -20,7 +20,7 @@ const MAX_RESPONSE_BYTES: u64 = 32 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ProbeRequest {
-    /// Expects a status from 200 to 399.
+    /// Expects a status from 200 to 399, or 429.
     Http {
         path: String,
         protocol: Protocol,
@@ -100,6 +100,8 @@ async fn get(stream: TcpStream, path: &str, protocol: Protocol) -> Result<()> {
     };
 
     let status = response.status();
-    ensure!(status.is_success() || status.is_redirection(), "status {status}");
+    // The application sees all callers at the probe's address, so one of them can use up its rate limit.
+    let is_limited = status == StatusCode::TOO_MANY_REQUESTS;
+    ensure!(status.is_success() || status.is_redirection() || is_limited, "status {status}");
     Ok(())
 }

@@ -108,7 +108,7 @@ pub(super) fn proxy_uid() -> Result<u32> {
 /// Returns whether the rules are installed, and not on standby.
 pub(super) fn redirects_traffic() -> bool {
     let rules = nft(&["list", "chain", "inet", "higuma", "outbound"], "");
-    rules.is_ok_and(|rules| rules.contains("fib daddr type local return"))
+    rules.is_ok_and(|rules| rules.contains(" return"))
 }
 
 /// Returns a file among `paths`, or directly in one of them, to which `nft list ruleset` has saved Higuma's table.

@@ -136,7 +136,9 @@ fn add_chains(chains: &[Chain]) -> String {
 /// translates the packets of open connections only while there is a NAT chain.
 pub(super) fn stop_redirecting() -> String {
     let mut script = String::new();
-    for name in ["inbound", "inbound_last", "inbound_guard", "outbound", "dns_zone"] {
+    for name in
+        ["inbound", "inbound_last", "inbound_guard", "outbound", "outbound_last", "dns_zone"]
+    {
         script += &format!("add chain inet higuma {name}\nflush chain inet higuma {name}\n");
     }
     script
@@ -167,6 +169,11 @@ impl Rules {
             ),
             Chain::new("application", "nat hook output priority -120", self.application_chain()),
             Chain::new("outbound", "nat hook output priority -110", self.outbound_chain()),
+            Chain::new(
+                "outbound_last",
+                "nat hook output priority 1000",
+                self.outbound_last_chain(),
+            ),
             Chain::new("resolvers", "filter hook output priority raw", self.resolvers_chain()),
             Chain::new(
                 "announcements",
@@ -251,20 +258,26 @@ impl Rules {
     /// connection without a reply is removed from its packet. The client repeats it after about 200 ms.
     fn early_close_script(&self) -> String {
         let port = self.inbound_port;
-        let connection = "tcp sport . ct original proto-dst";
-        let rules = vec![
+        let mut rules = vec![
             "meta l4proto != tcp return".to_owned(),
             "tcp flags & (fin | syn | rst | ack) != fin | ack return".to_owned(),
             format!("tcp dport != {port} return"),
             format!("ct reply avgpkt > {HANDSHAKE_PACKET_BYTES} return"),
-            format!("{connection} @closing return"),
-            format!("add @closing {{ {connection} }} tcp flags set psh | ack"),
         ];
 
-        let set = "add set inet higuma closing { type inet_service . inet_service; \
-                   flags dynamic, timeout; timeout 10s; size 65535; }\n";
+        let mut sets = String::new();
+        for (ip, version) in [("ip", 4), ("ip6", 6)] {
+            sets += &format!(
+                "add set inet higuma closing{version} {{ type ipv{version}_addr . inet_service; \
+                 flags dynamic, timeout; timeout 10s; size 65535; }}\n"
+            );
+            let client = format!("{ip} saddr . tcp sport");
+            rules.push(format!("{client} @closing{version} return"));
+            rules.push(format!("add @closing{version} {{ {client} }} tcp flags set psh | ack"));
+        }
+
         let chain = Chain::new("early_close", "filter hook input priority 1010", rules);
-        format!("{set}{}", add_chains(&[chain]))
+        format!("{sets}{}", add_chains(&[chain]))
     }
 
     /// Overrides the host's `notrack` rules for the proxy's own ports and the VIPs.
@@ -383,6 +396,7 @@ impl Rules {
         vec![format!("{proxy} ip6 daddr != {source} meta l4proto tcp snat ip6 to ip6 daddr")]
     }
 
+    /// Redirects the calls that only the proxy can serve, before the host's own translations.
     fn outbound_chain(&self) -> Vec<String> {
         let Self { proxy_uid: uid, outbound_port, dns_port, .. } = self;
         let mut rules = vec![NOT_SYN.to_owned()];
@@ -404,8 +418,7 @@ impl Rules {
                 ));
             }
         }
-        rules.push(format!("meta skuid {uid} return"));
-        rules.extend(set("meta skuid ", &self.excluded_uids, " return"));
+        rules.extend(self.exempt_users());
         rules.push(format!("ip daddr {VIPS} meta l4proto tcp redirect to :{outbound_port}"));
         rules.extend(self.outbound.networks("daddr"));
         let dns = format!("meta l4proto {{ tcp, udp }} th dport 53 redirect to :{dns_port}");
@@ -417,6 +430,16 @@ impl Rules {
                 DnsCapture::All => rules.push(format!("{resolver} {dns}")),
             }
         }
+        rules
+    }
+
+    /// Redirects the other connections unless the host has translated them. The proxy would repeat those as its own
+    /// user, and so evade a rule that sends a user through a filter.
+    fn outbound_last_chain(&self) -> Vec<String> {
+        let outbound_port = self.outbound_port;
+        let mut rules = vec![NOT_SYN.to_owned()];
+        rules.extend(self.exempt_users());
+        rules.extend(self.outbound.networks("daddr"));
         if self.dns == DnsCapture::All {
             rules.push("ip6 daddr @resolvers6 tcp dport 53 return".to_owned());
         } else if self.dns == DnsCapture::Local {
@@ -428,6 +451,12 @@ impl Rules {
         rules.push("fib daddr type local return".to_owned());
         rules.extend(set("tcp dport ", &self.outbound.ports, " return"));
         rules.push(format!("meta l4proto tcp redirect to :{outbound_port}"));
+        rules
+    }
+
+    fn exempt_users(&self) -> Vec<String> {
+        let mut rules = vec![format!("meta skuid {} return", self.proxy_uid)];
+        rules.extend(set("meta skuid ", &self.excluded_uids, " return"));
         rules
     }
 

@@ -186,3 +186,23 @@ fn terminating_pod_is_labeled() {
     assert_eq!(label(terminating).as_deref(), Some("unready"));
     assert_eq!(label(ready(pod())), None);
 }
+
+#[test]
+fn unready_pod_serves_while_terminating_if_its_service_publishes_it() {
+    let mut terminating = pod();
+    terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    terminating["metadata"]["deletionGracePeriodSeconds"] = 10.into();
+    let stored = snapshot([stored_dataplane()]);
+
+    for (is_published, expected) in [(true, "serving"), (false, "unready")] {
+        let mut slice = slice(true);
+        slice["endpoints"][0]["conditions"] =
+            json!({"ready": is_published, "serving": false, "terminating": true});
+        let pods = table(std::slice::from_ref(&terminating));
+        let cluster = Cluster { pods, slices: table(&[slice]), ..cluster() };
+
+        let proxy = cluster.proxy(&identity(), &key(), &stored, Progress::Acknowledged).unwrap();
+        assert_eq!(proxy.document.labels[higuma_model::labels::TERMINATING], expected);
+        assert_eq!(proxy.document.labels[higuma_model::labels::GRACE_SECONDS], "10");
+    }
+}

@@ -95,7 +95,7 @@ const SERVICE_PROBE: &[Field] = &[
     ),
     field(5, "tcp", Message(TCP_PROBE)).doc("Selects a TCP probe, which is the default."),
     field(1001, "http", Message(HTTP_PROBE)).doc(
-        "Also sends a GET request, which must get a status from 200 to 399. It uses HTTP/2 if the \
+        "Also sends a GET request, which must get a status from 200 to 399, or 429. It uses HTTP/2 if the \
          inbound's protocol is http2 or grpc. Specific to Higuma.",
     ),
     field(1002, "grpc", Message(GRPC_PROBE)).doc(

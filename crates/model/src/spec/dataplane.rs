@@ -148,7 +148,7 @@ pub struct GrpcProbe {
     pub service: String,
 }
 
-/// A GET request that must be answered with a status from 200 to 399. Specific to Higuma.
+/// A GET request that must be answered with a status from 200 to 399, or 429. Specific to Higuma.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HttpProbe {

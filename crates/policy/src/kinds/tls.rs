@@ -125,7 +125,7 @@ impl PolicyType for MeshTls {
             );
         }
         settings.tls = (params != TlsParams::default()).then(|| Arc::new(params));
-        settings.is_permissive = conf.mode == Some(Mode::Permissive);
+        settings.is_permissive = conf.mode.as_ref().map(|mode| *mode == Mode::Permissive);
         Ok(())
     }
 }

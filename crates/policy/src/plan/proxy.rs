@@ -21,8 +21,8 @@ pub struct ProxySettings {
     pub passthrough: Option<Passthrough>,
     /// For mTLS in both directions.
     pub tls: Option<Arc<TlsParams>>,
-    /// Whether a policy for all of the proxy's ports lets them accept plaintext.
-    pub is_permissive: bool,
+    /// Whether a policy for all of the proxy's ports lets them accept plaintext. `None` leaves that to the Mesh.
+    pub is_permissive: Option<bool>,
     /// Applied in order.
     pub patches: Vec<Patch>,
 }

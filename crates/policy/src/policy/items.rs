@@ -9,7 +9,7 @@ use crate::client_match::ClientMatch;
 use crate::kind::{PolicyKind, Shape, items, part};
 use crate::plan::Client;
 use crate::selector::TagSelector;
-use crate::target::{TargetKind, TargetRef};
+use crate::target::TargetRef;
 
 /// One configuration of a policy.
 #[derive(Debug, Clone, Default)]
@@ -42,10 +42,7 @@ impl Items {
                 parsed.to = outbound(spec, to.is_some_and(|section| section.is_inline));
                 parsed.inbound = inbound(spec);
                 let top: TargetRef = part(&spec["targetRef"]);
-                let selects_all_ports =
-                    matches!(top.kind, TargetKind::Mesh | TargetKind::Dataplane)
-                        && top.section_name.is_empty();
-                if kind.inbound_configures_proxy && selects_all_ports {
+                if kind.inbound_configures_proxy && top.section_name.is_empty() {
                     parsed.whole = parsed.inbound.clone();
                 }
             }

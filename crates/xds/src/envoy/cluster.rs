@@ -271,6 +271,9 @@ fn set_balancer(cluster: &mut pb::Cluster, balancer: LoadBalancer) {
 /// Returns how much Envoy reads from one server before it turns to other connections, if the default of 1 MiB would let
 /// another owner's server stall it or fill its memory.
 fn buffer_limit(plan: &ClusterPlan) -> Option<u32> {
+    if let Some(bytes) = plan.http.and_then(|pool| pool.buffer_bytes) {
+        return Some(bytes);
+    }
     if has_http_check(plan) {
         return Some(HTTP_CHECK_BUFFER_BYTES);
     }

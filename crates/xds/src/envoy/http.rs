@@ -61,6 +61,8 @@ pub(super) fn manager(
     if mtls {
         manager.common_http_protocol_options.get_or_insert_default().max_connection_duration =
             seconds(MAX_MTLS_CONNECTION_SECS);
+        // With direct access, the client is an application. Closing its idle connection would race with its next request.
+        manager.http1_safe_max_connection_duration = revision >= ListenerRevision::V2;
         let deny = Rbac { rules: Some(rbac::deny_all()), ..Default::default() };
         manager.http_filters.insert(0, http_filter(RBAC_FILTER, pack(deny)));
         let forward = hcm::http_connection_manager::ForwardClientCertDetails::SanitizeSet;

@@ -105,9 +105,9 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             let history = History::tcp(ecds.then(permitted).flatten());
             chains::encode(listener, &history.with_servers_of(plan), refs)
         }
-        Handler::Direct(proxy) => {
+        Handler::Direct { proxy, ecds } => {
             let mut refs = References::default();
-            let proxy = filter::in_listener(proxy, false, &mut refs);
+            let proxy = filter::in_listener(proxy, *ecds, &mut refs);
             let mut listener = listener(plan, |_| vec![proxy.clone()]);
             // If the address is one of this host's, the proxy's own connection arrives here again.
             let source_type = pb::filter_chain_match::ConnectionSourceType::External.into();

@@ -165,7 +165,7 @@ struct Subject<'a> {
 fn listener_origin(listener: &ListenerPlan) -> &'static str {
     match (&listener.handler, listener.direction) {
         (Handler::Redirected(_), _) => "transparent",
-        (Handler::Direct(_), _) => "direct-access",
+        (Handler::Direct { .. }, _) => "direct-access",
         (Handler::Probes(_), _) => "probe",
         (_, Direction::Outbound) => "outbound",
         (_, Direction::Inbound) if listener.service.is_some() => "inbound",

@@ -91,6 +91,8 @@ pub(crate) struct HttpPool {
     pub(crate) max_request_duration: Limit,
     /// Whether each of the clients' connections has its own connections to the server.
     pub(crate) is_per_client: bool,
+    /// What a connection queues before its requests have to wait, if that differs from the usual limit.
+    pub(crate) buffer_bytes: Option<u32>,
 }
 
 /// The limits of the requests that one proxy mirrors to one destination. No client waits for them, or cancels them.
@@ -98,13 +100,16 @@ pub(crate) struct HttpPool {
 pub(super) struct MirrorLimits {
     requests: u32,
     duration: Limit,
+    /// The original requests wait too once this is full.
+    buffer_bytes: Option<u32>,
 }
 
 impl MirrorLimits {
-    pub(super) const DEFAULT: Self = Self { requests: 128, duration: Limit::Never };
+    pub(super) const DEFAULT: Self =
+        Self { requests: 128, duration: Limit::Never, buffer_bytes: Some(32 << 20) };
     /// In another owner's proxy. Each request can hold its whole body, and lets the server keep the proxy busy.
     pub(super) const PRODUCER: Self =
-        Self { requests: 8, duration: Limit::After(Duration::from_secs(10)) };
+        Self { requests: 8, duration: Limit::After(Duration::from_secs(10)), buffer_bytes: None };
     pub(super) const DENIED: Self = Self { requests: 0, ..Self::DEFAULT };
 }
 
@@ -130,6 +135,7 @@ impl HttpPool {
             max_requests: None,
             max_request_duration: Limit::Never,
             is_per_client: false,
+            buffer_bytes: None,
         }
     }
 
@@ -204,6 +210,7 @@ impl ClusterPlan {
         }
         if let Some(http) = &mut mirror.http {
             http.max_request_duration = max.duration;
+            http.buffer_bytes = max.buffer_bytes;
         }
         mirror
     }

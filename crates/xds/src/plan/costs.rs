@@ -31,7 +31,9 @@ const ROUTE_PART_BYTES: u64 = 512;
 const MIRROR_BYTES: u64 = 2 << 20;
 /// The filter chains that a listener retains or drains after its timeouts change.
 const OLD_CHAINS_BYTES: u64 = 96 << 10;
-const LISTENER_BYTES: u64 = 10 << 10;
+pub(super) const LISTENER_BYTES: u64 = 10 << 10;
+/// A gateway calls the pods of every Service, so it gets eight times as many listeners.
+pub(super) const GATEWAY_LISTENER_BYTES: u64 = LISTENER_BYTES / 8;
 pub(super) const CLUSTER_BYTES: u64 = 64 << 10;
 
 /// How many outbounds of an account may exceed its quota before the rest are no longer tried.
@@ -363,13 +365,14 @@ impl<'a> MemoryUsage<'a> {
         &mut self,
         account: &Account,
         mut addresses: BTreeSet<Address>,
+        bytes_each: u64,
     ) -> bool {
         // A service tag and a MeshService can lead to the same pods.
         addresses.retain(|address| !self.listeners.contains(address));
 
         let limit = self.quota(account);
         let used = self.bytes.entry(account.clone()).or_default();
-        let total = *used + addresses.len() as u64 * LISTENER_BYTES;
+        let total = *used + addresses.len() as u64 * bytes_each;
         if total > limit {
             return false;
         }

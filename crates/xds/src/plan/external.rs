@@ -197,6 +197,13 @@ impl Sidecar<'_> {
             let report = |problem| used.problems.push(problem);
             ClusterPlan::external(&name, &servers, settings, service, self.proxy, report)
         } else {
+            if service.is_some_and(|service| !service.settings.uses_egress) {
+                let message = "gets calls only while its service has no running Dataplane, as during \
+                               a restart: delete it if the service has moved into the mesh";
+                used.problems
+                    .extend(servers.iter().map(|server| Problem::new(&server.key, message)));
+            }
+
             let mut services =
                 Vec::from_iter(facts.into_iter().flat_map(|it| it.identities.iter().cloned()));
             services.extend(services.is_empty().then(|| to.service.clone()));

@@ -197,7 +197,10 @@ pub(crate) enum Handler {
     /// Hands it to the listener with its original destination, if there is one.
     Redirected(Unmatched),
     /// Forwards TCP to the instance at the listener's address.
-    Direct(Shared<FilterPlan>),
+    Direct {
+        proxy: Shared<FilterPlan>,
+        ecds: bool,
+    },
     /// Serves a platform's health probes with this route table.
     Probes(Arc<str>),
     /// Passes TLS through to the one of these clusters that is named after its SNI, or else to the

@@ -13,6 +13,7 @@ use higuma_model::{Account, Key, Owner, QuotaScope};
 use higuma_policy::plan::{ConnectionSettings, Limit, Passthrough};
 use higuma_policy::{ANY_SERVICE, Destination, NAMESPACE_LABEL, Tags};
 
+use super::costs::{GATEWAY_LISTENER_BYTES, LISTENER_BYTES};
 use super::outbound::VIP_PORT;
 use super::{
     Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HostnamePlan, ListenerPlan,
@@ -20,7 +21,7 @@ use super::{
 };
 use crate::cache::Shared;
 use crate::names;
-use crate::proxy::Problem;
+use crate::proxy::{ListenerRevision, Problem};
 use crate::world::{Service, ServiceOwner, VipClaim};
 
 const API_SERVER_CLUSTER: &str = "outbound:passthrough:kubernetes";
@@ -61,6 +62,7 @@ impl<'a> Sidecar<'a> {
         for service in self.mesh.reachable(&self.proxy.key) {
             self.add_named_outbounds(service);
             self.add_cluster_outbounds(service, &mut direct_services);
+            self.add_server_outbounds(service);
         }
         // Forwarding a query for an unreachable service could send its calls out of the mesh.
         for (name, address) in self.world.public_names(self.proxy.key.mesh()) {
@@ -84,7 +86,11 @@ impl<'a> Sidecar<'a> {
     fn closes_undeclared_ports(&self) -> bool {
         let listeners = self.plan.listeners.iter();
         let mut inbounds = listeners.filter(|listener| listener.direction == Direction::Inbound);
-        let is_strict = self.mesh.is_strict() && !self.whole.settings.is_permissive;
+        let is_strict = match self.whole.settings.is_permissive {
+            Some(true) => false,
+            Some(false) if self.mesh.has_completed_mtls() => true,
+            _ => self.mesh.is_strict(),
+        };
         is_strict || inbounds.any(|listener| !listener.accepts_plaintext)
     }
 
@@ -160,8 +166,8 @@ impl<'a> Sidecar<'a> {
         }
     }
 
-    /// Adds outbounds on the addresses that Kubernetes' DNS returns for a service, and on those of its
-    /// external servers. Adds the service to `direct` if the application calls its pods' addresses.
+    /// Adds outbounds on the addresses that Kubernetes' DNS returns for a service.
+    /// Adds the service to `direct` if the application calls its pods' addresses.
     fn add_cluster_outbounds(&mut self, name: &Arc<str>, direct: &mut DirectServices<'a>) {
         let service = self.mesh.service(name).map(Arc::as_ref);
         // By default, ingress controllers choose among a Service's endpoints themselves.
@@ -173,14 +179,6 @@ impl<'a> Sidecar<'a> {
             calls_pods |= is_gateway || port.spec.addresses.is_empty();
             if port.is_intercepted(&self.mesh_name, service) {
                 addresses.extend(port.spec.addresses.iter().map(|ip| (*ip, port.port.port)));
-            }
-        }
-        for server in service.into_iter().flat_map(Service::intercepted) {
-            // Calls to loopback are never redirected.
-            if let Ok(ip) = server.address.parse::<IpAddr>()
-                && !ip.is_loopback()
-            {
-                addresses.push((ip, server.port));
             }
         }
 
@@ -201,6 +199,21 @@ impl<'a> Sidecar<'a> {
         }
     }
 
+    /// Adds outbounds on the IP addresses of a service's external servers.
+    fn add_server_outbounds(&mut self, name: &Arc<str>) {
+        let Some(service) = self.mesh.service(name) else { return };
+        for (external, server) in service.intercepted() {
+            // Calls to loopback are never redirected.
+            if let Ok(ip) = server.address.parse::<IpAddr>()
+                && !ip.is_loopback()
+                && self.bind((ip, server.port)).is_ok()
+            {
+                let destination = Destination { service: name.clone(), tags: external.subset() };
+                self.add_outbound((ip, server.port), &destination);
+            }
+        }
+    }
+
     /// Keeps the Kubernetes API server reachable without passthrough.
     fn add_api_server(&mut self) {
         let Some(service) = self.world.api_server() else { return };
@@ -214,7 +227,7 @@ impl<'a> Sidecar<'a> {
         for ip in &service.addresses {
             let address = (*ip, API_SERVER_PORT);
             if self.bind(address).is_ok() {
-                let handler = Handler::Direct(route.filter.clone());
+                let handler = Handler::Direct { proxy: route.filter.clone(), ecds: false };
                 let listener = ListenerPlan {
                     is_virtual: true,
                     ..ListenerPlan::new(self.proxy, Direction::Outbound, address, handler)
@@ -245,7 +258,9 @@ impl<'a> Sidecar<'a> {
                 name: namespace.into(),
             };
             let addresses = instances.values().map(|instance| (instance.address, instance.port));
-            if !self.memory_usage.charge_listeners(&account, addresses.collect()) {
+            let is_gateway = self.dataplane.networking.gateway.is_some();
+            let bytes_each = if is_gateway { GATEWAY_LISTENER_BYTES } else { LISTENER_BYTES };
+            if !self.memory_usage.charge_listeners(&account, addresses.collect(), bytes_each) {
                 let message = format!(
                     "other namespaces cannot call {:?} at its pods' addresses, because {}",
                     service.name,
@@ -300,19 +315,29 @@ impl<'a> Sidecar<'a> {
             };
             let route =
                 routes.entry(name).or_insert_with_key(|name| self.direct_route(name, &claimants));
+            let handler = self.add_direct_handler(address, route);
             let listener = ListenerPlan {
                 service: Some(service.clone()),
                 is_virtual: true,
-                ..ListenerPlan::new(
-                    self.proxy,
-                    Direction::Outbound,
-                    address,
-                    Handler::Direct(route.filter.clone()),
-                )
+                ..ListenerPlan::new(self.proxy, Direction::Outbound, address, handler)
             };
             self.plan.listeners.push(self.world.cache().listeners.intern(&listener));
         }
         self.plan.clusters.extend(routes.into_values().map(|route| route.cluster));
+    }
+
+    /// Names the filter after its address if possible. The listener then keeps its connections when another service
+    /// starts or stops selecting that instance.
+    fn add_direct_handler(&mut self, address: Address, route: &DirectRoute) -> Handler {
+        if !self.uses_ecds() || self.proxy.revision < ListenerRevision::V2 {
+            return Handler::Direct { proxy: route.filter.clone(), ecds: false };
+        }
+
+        let name = format!("direct_access:{}", SocketAddr::from(address)).into();
+        let filter = FilterPlan { name, ..FilterPlan::clone(&route.filter) };
+        let proxy = self.world.cache().filters.intern(&filter);
+        self.plan.filters.push(proxy.clone());
+        Handler::Direct { proxy, ecds: true }
     }
 
     /// Returns a route that accepts the identities of all `services`.

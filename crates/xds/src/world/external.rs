@@ -1,13 +1,14 @@
 //! Servers outside the mesh. With a zone egress, their services have the egresses as instances.
 
 use std::collections::{BTreeSet, HashMap};
+use std::iter::repeat;
 use std::sync::Arc;
 
 use higuma_meter::Steps;
 use higuma_model::spec::{EGRESS_IDENTITY, PROTOCOL_TAG, SERVICE_TAG, Tags, ZONE_TAG};
 use higuma_model::{Backing, CaSecrets, Key, Kind, is_internal_secret};
 use higuma_policy::services::{ExternalEndpoint, ExternalServers, Origination, Pem, Source};
-use higuma_policy::{Destination, PolicyRole, Protocol, Selection, Services as _};
+use higuma_policy::{Destination, PolicyRole, Protocol, Selection, Services as _, subset_tags};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -64,6 +65,13 @@ impl Default for ExternalCache {
 }
 
 impl External {
+    /// Returns the subset that a call to its own address selects. That must not lead to a server with another role.
+    pub(crate) fn subset(&self) -> Tags {
+        let tags = subset_tags(&self.tags);
+        let has_own_tags = tags.keys().any(|key| key != PROTOCOL_TAG);
+        if has_own_tags { tags } else { Tags::new() }
+    }
+
     /// Returns whether it is bound to a zone other than `zone`.
     pub(crate) fn is_elsewhere(&self, zone: &str) -> bool {
         self.tags.get(ZONE_TAG).is_some_and(|own| own != zone)
@@ -90,8 +98,9 @@ impl Service {
     }
 
     /// Returns the servers whose own addresses lead to the service.
-    pub(crate) fn intercepted(&self) -> impl Iterator<Item = &ExternalEndpoint> {
-        self.facts.externals.iter().filter(|it| it.intercepts).flat_map(|it| &it.endpoints)
+    pub(crate) fn intercepted(&self) -> impl Iterator<Item = (&External, &ExternalEndpoint)> {
+        let externals = self.facts.externals.iter().filter(|external| external.intercepts);
+        externals.flat_map(|external| repeat(&**external).zip(&external.endpoints))
     }
 }
 

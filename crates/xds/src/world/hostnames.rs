@@ -188,7 +188,8 @@ impl World {
             return Some(claim);
         };
 
-        let is_server = |of: &Service| of.intercepted().any(|server| server.address == *host.name);
+        let is_server =
+            |of: &Service| of.intercepted().any(|(_, server)| server.address == *host.name);
         let is_taken =
             holder.hosts.iter().any(|own| own.name == host.name && own.port == host.port);
         if is_server(service) && is_server(holder) && !is_taken {
@@ -230,12 +231,12 @@ impl World {
                 |name: String| Host { name: name.into(), port: port.spec.port, tags: Tags::new() };
             hosts.extend(names.filter_map(|(_, name)| name.ok()).map(host));
         } else {
-            let named = service.intercepted().filter(|it| it.address.parse::<IpAddr>().is_err());
-            hosts.extend(named.map(|it| Host {
-                name: it.address.as_str().into(),
-                port: it.port,
-                tags: Tags::new(),
-            }));
+            for (external, server) in service.intercepted() {
+                if server.address.parse::<IpAddr>().is_err() {
+                    let name = server.address.as_str().into();
+                    hosts.insert(Host { name, port: server.port, tags: external.subset() });
+                }
+            }
 
             service.lacks_hosts = !add_virtual_hosts(mesh, service, limit, &mut hosts);
         }

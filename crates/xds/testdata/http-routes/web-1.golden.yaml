@@ -200,7 +200,7 @@ clusters:
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-    perConnectionBufferLimitBytes: 32768
+    perConnectionBufferLimitBytes: 33554432
     transportSocket:
       name: envoy.transport_sockets.tls
       typedConfig:

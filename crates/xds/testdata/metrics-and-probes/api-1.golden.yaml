@@ -124,6 +124,7 @@ listeners:
             maxConnectionDuration: 30s
             maxStreamDuration: 30s
           forwardClientCertDetails: SANITIZE_SET
+          http1SafeMaxConnectionDuration: true
           httpFilters:
           - name: envoy.filters.http.rbac
             typedConfig:
@@ -310,6 +311,7 @@ listeners:
             maxConnectionDuration: 30s
             maxHeadersCount: 1000
           forwardClientCertDetails: SANITIZE_SET
+          http1SafeMaxConnectionDuration: true
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647

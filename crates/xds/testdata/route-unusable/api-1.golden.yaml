@@ -90,6 +90,7 @@ listeners:
             maxConnectionDuration: 30s
             maxHeadersCount: 1000
           forwardClientCertDetails: SANITIZE_SET
+          http1SafeMaxConnectionDuration: true
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647

@@ -77,6 +77,10 @@ table inet firewall {
         type filter hook output priority raw;
         oif lo notrack
     }
+    chain translate {
+        type nat hook output priority -100;
+        meta skuid 0 tcp dport 18080 dnat ip to $OUTSIDE:8080
+    }
     chain output {
         type filter hook output priority filter; policy drop;
         meta skuid 1235 ip daddr 240.0.0.0/4 meta l4proto tcp reject with tcp reset

@@ -574,10 +574,16 @@
   call: or_failed http $OUTSIDE:8088
   expect: hello
   difference:
-    description: The proxy repeats a connection as its own user, which a firewall rule for the application's user does not allow.
+    description: The proxy repeats a connection as its own user, which a firewall rule for the application's user does not allow. Nor do that user's own routes and source NAT apply.
     output: failed
-    remedy: Allow the proxy's user too.
+    remedy: Allow the proxy's user too, or list the application's user in `--exclude-users`.
     remedied: http $OUTSIDE:8089
+
+- name: destination-nat-for-user
+  only: vm
+  sample: true
+  call: http $OUTSIDE:18080
+  expect: hello
 
 - name: firewall-blocks-user
   only: vm
@@ -625,7 +631,7 @@
   expect: 4294967295 0
   difference:
     description: >-
-      In permissive mode, a plaintext connection is dropped if its client closes its side without sending anything. One that sends data and closes at once
+      In permissive mode, a plaintext connection is dropped if its client closes its side before it has sent five bytes. One that sends more and closes at once
       loses it only if the proxy takes more than 200 ms to accept it, or if the kernel cannot rewrite packets.
     output: ''
     remedy: List the port in `--exclude-inbound-ports` while it has such callers.

@@ -371,6 +371,11 @@ async fn uploads_that_fill_a_narrow_link_succeed() -> Result<()> {
     let is_endpoint = async || Ok(admin.get("/clusters").await?.body.contains(&api));
     wait_eq("api is an endpoint", true, is_endpoint).await?;
 
+    // Uploads that wait for a connection are buffered for retries, and would then be queued all at once.
+    let mut first = lab.upstream("web", "api")?.connect().await?;
+    first.write_all(b"GET / HTTP/1.1\r\nhost: api\r\n\r\n").await?;
+    let _unanswered = timeout(Duration::from_secs(100), application.accept()).await??;
+
     let link = Link { bits_per_second: Some(4_000_000), ..Link::default() };
     lab.set_one_way_links("web", "api", link)?;
 

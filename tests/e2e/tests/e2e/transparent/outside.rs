@@ -112,7 +112,28 @@ async fn other_ports_of_an_external_service_follow_the_passthrough_settings() ->
     let second = json!({"type": "ExternalService", "name": "second", "networking": networking, "tags": tags});
     lab.apply(&second.to_string()).await?;
     assert_eq!(instance(&lab, "web", "a.example.test:7003").await?, "7003");
+
+    check_servers_with_roles(&lab, host).await?;
     lab.finish()
+}
+
+/// A call to a server's own address must not reach another server of its service.
+async fn check_servers_with_roles(lab: &Lab, host: Ipv4Addr) -> Result<()> {
+    let servers = [(format!("{host}:7001"), "7001"), ("c.example.test:7002".to_owned(), "7002")];
+    for (address, role) in &servers {
+        let tags = json!({"kuma.io/service": "second", "role": role});
+        let networking = json!({"address": address});
+        let name = format!("role-{role}");
+        let external = json!({"type": "ExternalService", "name": name, "networking": networking, "tags": tags});
+        lab.apply(&external.to_string()).await?;
+    }
+
+    for (address, role) in &servers {
+        for _ in 0..6 {
+            assert_eq!(instance(lab, "web", address).await?, *role);
+        }
+    }
+    Ok(())
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use higuma_e2e::*;
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::{CURL_RESOLVE_FAILED, assert_refused, instance, resolve};
@@ -291,6 +291,17 @@ async fn direct_access_works_while_other_proxies_claim_the_address() -> Result<(
         .workload("solo", Workload::new("api").transparent());
     let lab = Lab::namespaces(topology).await?;
     let address = lab.address("api")?;
+    instance(&lab, "web", &format!("{address}:8080")).await?;
+
+    // Envoy closes the connections of a filter chain that it replaces.
+    let listeners = async || {
+        let dump = curl(&lab, "web", "127.0.0.1:9901/config_dump?resource=dynamic_listeners");
+        let dump: Value = serde_json::from_str(&dump.ok().await?.stdout)?;
+        let is_direct = |listener: &&Value| listener["name"] == format!("outbound:{address}:8080");
+        let listener = dump["configs"].as_array().into_iter().flatten().find(is_direct);
+        anyhow::Ok(listener.context("no direct listener")?["active_state"]["listener"].clone())
+    };
+    let before = listeners().await?;
 
     for name in ["a-stale", "z-stale"] {
         let inbound = json!({"port": 8080, "tags": {"kuma.io/service": name}});
@@ -306,6 +317,39 @@ async fn direct_access_works_while_other_proxies_claim_the_address() -> Result<(
         Ok(())
     })
     .await?;
+    assert_eq!(listeners().await?, before);
+    lab.finish()
+}
+
+#[tokio::test]
+async fn direct_access_keeps_an_idle_http_connection() -> Result<()> {
+    /// Longer than an inbound accepts requests on a busy mTLS connection.
+    const IDLE: Duration = Duration::from_secs(40);
+
+    require!(Namespaces, Binary("nft"), Binary("curl"));
+    let web = Workload::new("web").transparent_with(json!({"directAccessServices": ["api"]}));
+    let topology = Topology::new()
+        .zone("solo", 1)
+        .workload("solo", web)
+        .workload("solo", Workload::new("api").transparent());
+    let lab = Lab::namespaces(topology).await?;
+    let address = format!("{}:8080", lab.address("api")?);
+    instance(&lab, "web", &address).await?;
+
+    let stream = lab.network("web")?.enter(|| TcpStream::connect(&address))?;
+    stream.set_nonblocking(true)?;
+    let mut stream = tokio::net::TcpStream::from_std(stream)?;
+    let request = b"GET / HTTP/1.1\r\nhost: api\r\n\r\n";
+    stream.write_all(request).await?;
+
+    let mut responses = Vec::new();
+    let closed = timeout(IDLE, stream.read_to_end(&mut responses)).await;
+    ensure!(closed.is_err(), "the idle connection was closed");
+
+    // The next response asks the client to reconnect.
+    stream.write_all(request).await?;
+    timeout(IDLE, stream.read_to_end(&mut responses)).await??;
+    assert_eq!(String::from_utf8(responses)?.matches("200 OK").count(), 2);
     lab.finish()
 }
 
