@@ -7,6 +7,6 @@ spec:
   to:
   - targetRef: {kind: MeshService, name: backend}
     default:
-      connectionTimeout: 2s
+      connectionTimeout: 4s
       http:
         requestTimeout: 5s # Has no effect on a TCP service.

@@ -1,20 +1,20 @@
 //! The DNS proxy of an agent. It answers the names in its table, and relays all other queries and
 //! their responses byte for byte.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use hickory_proto::op::{Message, MessageType, Metadata, ResponseCode};
 use higuma_model::vip::is_mesh_name;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::answer::Answer;
 use crate::metrics::{QueryCounts, QueryResult};
@@ -31,6 +31,8 @@ const MAX_CACHE_BYTES: usize = 2 << 20;
 const MAX_DATAGRAM_BYTES: usize = 8 << 10;
 /// How long a server has before the next one is asked too, at most.
 const MAX_HEAD_START: Duration = Duration::from_secs(2);
+/// That of glibc.
+const DEFAULT_CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for each server. It outlasts glibc's two attempts, because a client repeats a query
 /// that is slow or lost, but may accept a failure.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,12 +55,56 @@ impl Resolver {
         self.timeout.map_or(MAX_HEAD_START, |timeout| MAX_HEAD_START.min(timeout / servers))
     }
 
+    /// Returns how long a response can be held back before the client gives up on it.
+    fn patience(&self) -> Duration {
+        self.timeout.unwrap_or(DEFAULT_CLIENT_TIMEOUT).min(SERVER_TIMEOUT) * 4 / 5
+    }
+
     /// Returns whether `name` is a mesh name followed by a search domain. A server with a wildcard
     /// record would otherwise divert calls to that service.
-    fn is_expanded(&self, name: &str) -> bool {
+    fn is_expanded(&self, name: &str, names: &NameTable) -> bool {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
-        let relative = |domain: &String| name.strip_suffix(&**domain)?.strip_suffix('.');
-        self.search.iter().filter_map(relative).any(|name| name.contains('.') && is_mesh_name(name))
+        for domain in &self.search {
+            let relative = name.strip_suffix(&**domain).and_then(|rest| rest.strip_suffix('.'));
+            let Some(relative) = relative else { continue };
+
+            // On Kubernetes, it may also be a Service in the namespace `mesh`.
+            let is_service = domain.starts_with("svc.") && names.address(relative).is_none();
+            if relative.contains('.') && is_mesh_name(relative) && !is_service {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// The UDP queries that wait for a server.
+#[derive(Default)]
+struct Forwards {
+    tasks: JoinSet<()>,
+    by_age: VecDeque<AbortHandle>,
+}
+
+impl Forwards {
+    /// If there is no room for another query, abandons the oldest and returns true. Those for an unreachable domain
+    /// would otherwise displace all others.
+    fn make_room(&mut self) -> bool {
+        while self.tasks.try_join_next().is_some() {}
+        if self.by_age.len() >= MAX_FORWARDS {
+            self.by_age.retain(|task| !task.is_finished());
+        }
+        if self.by_age.len() < MAX_FORWARDS {
+            return false;
+        }
+
+        if let Some(oldest) = self.by_age.pop_front() {
+            oldest.abort();
+        }
+        true
+    }
+
+    fn spawn(&mut self, forward: impl Future<Output = ()> + Send + 'static) {
+        self.by_age.push_back(self.tasks.spawn(forward));
     }
 }
 
@@ -116,7 +162,8 @@ impl DnsProxy {
     }
 
     async fn serve_udp(self: &Arc<Self>, socket: Arc<UdpSocket>) -> Infallible {
-        let (mut buffer, mut forwards) = (vec![0; MAX_DATAGRAM_BYTES], JoinSet::new());
+        let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
+        let mut forwards = Forwards::default();
         let (mut cache, mut names) = (Cache::default(), self.names.clone());
         loop {
             let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
@@ -134,23 +181,23 @@ impl DnsProxy {
                 drop(socket.send_to(response, client).await);
                 continue;
             }
-            let answer = self.answer(query);
-            answer.iter().for_each(|(result, response)| cache.insert(query, *result, response));
-            let mut response = answer.map(|(_, response)| response);
-            if response.is_none() {
-                while forwards.try_join_next().is_some() {}
-                if forwards.len() < MAX_FORWARDS {
-                    let (proxy, socket, query) = (self.clone(), socket.clone(), query.to_vec());
-                    forwards.spawn(async move {
-                        let response = proxy.forward(&query, Transport::Udp).await;
-                        // The client retries if the response is lost.
-                        drop(socket.send_to(&response, client).await);
-                    });
-                    continue;
-                }
-                response = Some(self.fail(query, QueryResult::Busy));
+            if let Some((result, response)) = self.answer(query) {
+                cache.insert(query, result, &response);
+                drop(socket.send_to(&response, client).await);
+                continue;
             }
-            drop(socket.send_to(&response.unwrap_or_default(), client).await);
+
+            if forwards.make_room() {
+                self.counts.count(QueryResult::Busy);
+            }
+            let proxy = self.clone();
+            let socket = socket.clone();
+            let query = query.to_vec();
+            forwards.spawn(async move {
+                let response = proxy.forward(&query, Transport::Udp).await;
+                // The client retries if the response is lost.
+                drop(socket.send_to(&response, client).await);
+            });
         }
     }
 
@@ -163,7 +210,8 @@ impl DnsProxy {
         if answer == Answer::NoSuchName {
             (self.on_unknown)(name().trim_end_matches('.'));
         }
-        let is_expanded = answer == Answer::Forward && self.resolver.borrow().is_expanded(&name());
+        let is_expanded = answer == Answer::Forward
+            && self.resolver.borrow().is_expanded(&name(), &self.names.borrow());
         let mut reply =
             Reply::local(if is_expanded { Answer::NoSuchName } else { answer }, question)?;
         if let Err(code) = validate(&request.metadata, request.edns.as_ref(), Some(question)) {
@@ -186,36 +234,49 @@ impl DnsProxy {
     }
 
     /// Returns `SERVFAIL`, or nothing if the query is malformed.
-    fn fail(&self, query: &[u8], result: QueryResult) -> Vec<u8> {
-        let reply = Reply::failure(result, ResponseCode::ServFail);
+    fn fail(&self, query: &[u8]) -> Vec<u8> {
+        let reply = Reply::failure(QueryResult::ForwardFailed, ResponseCode::ServFail);
         Message::from_vec(query).map(|request| self.encode(request, reply)).unwrap_or_default()
     }
 
     /// Tries each server until one does not fail or refuse, as a stub resolver does. A slow one can still answer
-    /// after the next has been asked.
+    /// after the next has been asked, and may know a name that the next does not.
     async fn forward(&self, query: &[u8], transport: Transport) -> Vec<u8> {
         let resolver = self.resolver.borrow().clone();
-        let mut servers = resolver.servers.iter();
+        let deadline = Instant::now() + resolver.patience();
+        let mut servers = resolver.servers.iter().enumerate();
         let mut exchanges = FuturesUnordered::new();
+        let mut pending = BTreeSet::new();
         let mut last = None;
         loop {
-            if let Some(server) = servers.next() {
-                exchanges.push(exchange(*server, query, transport));
+            if let Some((position, server)) = servers.next() {
+                pending.insert(position);
+                exchanges.push(exchange(*server, query, transport).map(move |it| (position, it)));
             }
 
-            let response = match timeout(resolver.head_start(), exchanges.next()).await {
-                Ok(Some(Some(response))) => response,
-                Ok(Some(None)) | Err(_) => continue,
-                Ok(None) => break,
+            let Ok(finished) = timeout(resolver.head_start(), exchanges.next()).await else {
+                continue;
             };
-            let code = ResponseCode::from_low(response[3] & 0x0f);
+            let Some((position, response)) = finished else { break };
+            pending.remove(&position);
+            let Some(response) = response else { continue };
+
+            let code = response_code(&response);
             last = Some(response);
+            if code == ResponseCode::NXDomain && pending.first().is_some_and(|it| *it < position) {
+                while let Ok(Some((_, other))) = timeout_at(deadline, exchanges.next()).await {
+                    if other.as_deref().map(response_code) == Some(ResponseCode::NoError) {
+                        last = other;
+                        break;
+                    }
+                }
+            }
             if !matches!(code, ResponseCode::ServFail | ResponseCode::Refused) {
                 break;
             }
         }
         last.inspect(|_| self.counts.count(QueryResult::Forwarded))
-            .unwrap_or_else(|| self.fail(query, QueryResult::ForwardFailed))
+            .unwrap_or_else(|| self.fail(query))
     }
 }
 
@@ -234,6 +295,11 @@ impl tcp::Responder for DnsProxy {
 fn message_type(message: &[u8]) -> Option<MessageType> {
     let flags = message.get(..HEADER_BYTES)?[2];
     Some(if flags & 0x80 == 0 { MessageType::Query } else { MessageType::Response })
+}
+
+/// `response` must have a whole header.
+fn response_code(response: &[u8]) -> ResponseCode {
+    ResponseCode::from_low(response[3] & 0x0f)
 }
 
 fn is_query(message: &[u8]) -> bool {
@@ -280,6 +346,79 @@ async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> std::io::Result<Vec<u
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_known_mesh_names_hide_the_namespace_mesh() {
+        let search = vec!["svc.cluster.local".to_owned(), "wild.test".to_owned()];
+        let resolver = Resolver { search, ..Resolver::default() };
+        let known = [("api.mesh", Ipv4Addr::new(240, 0, 0, 2))];
+        let names = NameTable::from_addresses(known.into_iter());
+
+        assert!(resolver.is_expanded("api.mesh.svc.cluster.local.", &names));
+        assert!(resolver.is_expanded("web.mesh.wild.test.", &names));
+        assert!(!resolver.is_expanded("web.mesh.svc.cluster.local.", &names));
+    }
+
+    #[tokio::test]
+    async fn unanswered_queries_do_not_displace_a_new_one() {
+        let server = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let resolver =
+            Resolver { servers: vec![server.local_addr().unwrap()], ..Resolver::default() };
+        let proxy = Arc::new(DnsProxy {
+            names: watch::channel(Arc::default()).1,
+            resolver: watch::channel(Arc::new(resolver)).1,
+            counts: QueryCounts::default(),
+            on_unknown: Box::new(|_| {}),
+        });
+        let socket = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap());
+        let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        client.connect(socket.local_addr().unwrap()).await.unwrap();
+
+        let forward_all = async {
+            for _ in 0..=MAX_FORWARDS {
+                client.send(&[0; HEADER_BYTES]).await.unwrap();
+                server.recv_from(&mut [0; HEADER_BYTES]).await.unwrap();
+            }
+        };
+        tokio::select! {
+            never = proxy.serve_udp(socket) => match never {},
+            result = timeout(Duration::from_secs(60), forward_all) => result.unwrap(),
+        }
+    }
+
+    #[tokio::test]
+    async fn slow_server_may_know_a_name_that_the_next_does_not() {
+        let first = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let second = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let resolver = Resolver {
+            servers: vec![first.local_addr().unwrap(), second.local_addr().unwrap()],
+            search: Vec::new(),
+            timeout: Some(SERVER_TIMEOUT),
+        };
+        let proxy = DnsProxy {
+            names: watch::channel(Arc::default()).1,
+            resolver: watch::channel(Arc::new(resolver)).1,
+            counts: QueryCounts::default(),
+            on_unknown: Box::new(|_| {}),
+        };
+        let query = [0; HEADER_BYTES];
+        let mut found = query;
+        found[2] = 0x80;
+        let mut not_found = found;
+        not_found[3] = ResponseCode::NXDomain.low();
+
+        let mut forward = std::pin::pin!(proxy.forward(&query, Transport::Udp));
+        let deny = async {
+            let (_, client) = second.recv_from(&mut [0; HEADER_BYTES]).await.unwrap();
+            second.send_to(&not_found, client).await.unwrap();
+        };
+        let (early, ()) = tokio::join!(timeout(MAX_HEAD_START * 3 / 2, &mut forward), deny);
+        assert!(early.is_err(), "the second server's denial was returned at once");
+
+        let (_, client) = first.recv_from(&mut [0; HEADER_BYTES]).await.unwrap();
+        first.send_to(&found, client).await.unwrap();
+        assert_eq!(forward.await, found);
+    }
 
     #[tokio::test]
     async fn slow_server_can_answer_after_the_next_is_asked() {

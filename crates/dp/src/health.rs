@@ -29,7 +29,7 @@ use crate::expiry::Expiry;
 use crate::ports::is_claimed;
 use crate::redirect::{self, Bypass};
 use crate::{ControlPlane, ProxyDocument};
-pub(crate) use listening::{accept_queue_length, is_listening};
+pub(crate) use listening::{accept_queue_length, is_listening, is_own_address};
 use report::{InboundHealth, report_loop};
 use request::ProbeRequest;
 use target::{Target, targets};
@@ -131,7 +131,9 @@ async fn monitor(
 
         let has_mtls = !certificates.borrow().is_empty();
         let mut bypass = None;
-        if has_mtls && target.redirected.is_some() {
+        if target.redirected.is_some_and(|address| !is_own_address(address)) {
+            bypass = Some(Bypass::LostAddress);
+        } else if has_mtls && target.redirected.is_some() {
             bypass = redirect::find_bypass(target.port).await;
         }
 
@@ -191,8 +193,9 @@ impl Prober {
 
     /// Returns `None` if the check failed for a local reason.
     async fn is_up(&mut self, address: SocketAddr) -> Option<bool> {
-        // Forwarding to a proxy's listener could send traffic in a loop.
-        if is_claimed(address) {
+        // Forwarding to a proxy's listener could send traffic in a loop. Any user can forge a claim, so it does not
+        // count where this proxy gets the connections anyway.
+        if self.redirected != Some(address.ip()) && is_claimed(address) {
             if self.claimed.insert(address) {
                 tracing::warn!(
                     "{address} belongs to a proxy, not to the application; change the local port \

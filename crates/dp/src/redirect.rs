@@ -26,7 +26,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 
 use crate::dns;
-use crate::health::is_listening;
+use crate::health::{is_listening, is_own_address};
 use crate::outbounds::{Change, RouteType, route};
 use args::PortRange;
 pub use args::{InstallArgs, UninstallArgs};
@@ -74,6 +74,7 @@ impl InstallArgs {
         );
         let ports = self.exclude_inbound_ports.iter().copied();
         let users = self.exclude_users.iter().map(|user| host::uid(user));
+        let is_local = |server: &SocketAddr| is_own_address(server.ip());
         Ok(Rules {
             platform: if self.await_sidecar { Platform::Pod } else { Platform::Host },
             proxy_uid,
@@ -123,13 +124,6 @@ impl InstallArgs {
     }
 }
 
-/// Returns whether the address belongs to this host.
-fn is_local(server: &SocketAddr) -> bool {
-    let mut address = *server;
-    address.set_port(0);
-    server.ip().is_loopback() || std::net::UdpSocket::bind(address).is_ok()
-}
-
 /// Installs or replaces the rules (`higuma install transparent-proxy`).
 ///
 /// # Errors
@@ -173,6 +167,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
 
     host::check_privileges()?;
     host::check_no_kuma_rules()?;
+    host::check_vips_are_unused()?;
     if args.standby && host::redirects_traffic() {
         let output = "transparent proxy is already installed, so nothing was changed".to_owned();
         return Ok(Outcome { output, notes });
@@ -431,11 +426,13 @@ pub(crate) async fn monitor(readiness: &watch::Sender<Readiness>) -> Infallible 
     }
 }
 
-/// The reason that the connections to an inbound reach its application instead of the proxy.
+/// The reason that the connections to an inbound do not reach the proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Bypass {
     #[error("the host has lost its redirect rules")]
     NoRules,
+    #[error("the host no longer has its address: restart the proxy to register the new one")]
+    LostAddress,
     #[error(
         "the redirect rules exclude its port: remove the inbound, or run `higuma install \
          transparent-proxy` without --no-inbound, and without that port in --exclude-inbound-ports"

@@ -245,7 +245,7 @@ impl Scraper {
         }
         let url = format!("http://{address}{}", app.path);
         // A connection to this host's own address would be redirected to the proxy.
-        let client = if self.is_transparent && std::net::UdpSocket::bind((app.address, 0)).is_ok() {
+        let client = if self.is_transparent && crate::health::is_own_address(app.address) {
             let source = TransparentProxying::source_for(app.address);
             call::builder(SCRAPE_TIMEOUT).local_address(source).build().map_err(CallError::from)?
         } else {

@@ -65,14 +65,14 @@ pub struct ServiceArgs {
     #[arg(long, env = "HIGUMA_DP_HEALTH_GRPC", hide_short_help = true)]
     #[arg(requires = "port", conflicts_with_all = ["no_health_checks", "health_path"])]
     health_grpc: bool,
-    /// The gRPC service that --health-grpc asks about [default: the whole server]
+    /// Like --health-grpc, but ask about one gRPC service instead of the whole server
     #[arg(
         long,
         env = "HIGUMA_DP_HEALTH_GRPC_SERVICE",
         value_name = "NAME",
         hide_short_help = true
     )]
-    #[arg(requires = "health_grpc")]
+    #[arg(requires = "port", conflicts_with_all = ["no_health_checks", "health_path"])]
     health_grpc_service: Option<String>,
     /// Tag for policies to select (repeatable)
     #[arg(long, env = "HIGUMA_DP_TAG", value_name = "KEY=VALUE")]
@@ -232,7 +232,7 @@ impl ServiceArgs {
             if let Some(path) = &self.health_path {
                 inbound["serviceProbe"] = json!({"http": {"path": path}});
             }
-            if self.health_grpc {
+            if self.health_grpc || self.health_grpc_service.is_some() {
                 let service = self.health_grpc_service.as_deref().unwrap_or_default();
                 inbound["serviceProbe"] = json!({"grpc": {"service": service}});
             }

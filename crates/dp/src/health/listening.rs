@@ -1,7 +1,7 @@
 //! Detection of listening TCP ports through `sock_diag(7)`, without connecting to them.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
 
@@ -19,7 +19,22 @@ const QUEUE_OFFSET: usize = 72;
 /// sandbox may not support the query.
 pub(crate) fn is_listening(address: SocketAddr) -> bool {
     // A wildcard listener matches any address, including those of other hosts.
-    matches!(lookup(address), Ok(Some(_))) && UdpSocket::bind((address.ip(), 0)).is_ok()
+    matches!(lookup(address), Ok(Some(_))) && is_own_address(address.ip())
+}
+
+/// Returns whether an address belongs to this host. With `ip_nonlocal_bind`, any address can be bound.
+pub(crate) fn is_own_address(ip: IpAddr) -> bool {
+    /// Connecting a UDP socket sends nothing.
+    const ANY_PORT: u16 = 9;
+
+    if ip.is_loopback() || ip.is_unspecified() {
+        return true;
+    }
+
+    // IPv4 refuses to route from a foreign address. IPv6 selects the destination as the source only if it is local.
+    let source = if ip.is_ipv4() { ip } else { Ipv6Addr::UNSPECIFIED.into() };
+    let Ok(socket) = UdpSocket::bind((source, 0)) else { return false };
+    socket.connect((ip, ANY_PORT)).is_ok() && socket.local_addr().is_ok_and(|own| own.ip() == ip)
 }
 
 /// Returns how many connections a listener has yet to accept, or 0 if that is unknown. Of several sockets that share

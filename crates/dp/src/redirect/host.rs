@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write as _};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use higuma_model::vip;
 
+const VIP_PREFIX: u32 = 4;
 const MAX_FILE_BYTES: u64 = 16 << 20;
 /// System programs are often missing from the `PATH` of a service or of `sudo`.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin";
@@ -123,6 +126,25 @@ pub(super) fn find_saved_rules(paths: &[impl AsRef<Path>]) -> Option<PathBuf> {
 
     let defines_table = |line: &str| line.starts_with("table inet higuma {");
     files.into_iter().find(|file| file.is_file() && read(file).lines().any(defines_table))
+}
+
+/// Fails if the host has a route to a part of the VIPs' range, whose connections the rules would refuse.
+pub(super) fn check_vips_are_unused() -> Result<()> {
+    let parse = |hex: &str| u32::from_str_radix(hex, 16).map(u32::from_be);
+    for line in read("/proc/thread-self/net/route").lines() {
+        let columns = Vec::from_iter(line.split_whitespace());
+        let [interface, destination, _, _, _, _, _, mask, ..] = columns[..] else { continue };
+        let (Ok(destination), Ok(mask)) = (parse(destination), parse(mask)) else { continue };
+
+        let network = Ipv4Addr::from_bits(destination);
+        let prefix = mask.count_ones();
+        ensure!(
+            !vip::is_in_range(network.into()) || network.is_broadcast() || prefix == VIP_PREFIX,
+            "this host routes {network}/{prefix} through {interface}, but a transparent proxy needs all \
+             of 240.0.0.0/4 for mesh names: use explicit outbounds instead. Nothing was changed"
+        );
+    }
+    Ok(())
 }
 
 /// Fails if Kuma's rules are installed.

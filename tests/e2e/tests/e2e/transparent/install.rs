@@ -40,6 +40,11 @@ async fn install_is_atomic_and_reversible() -> Result<()> {
     as_root.exits(1).await?.assert_stderr("must not be root");
     assert_eq!(state(&lab).await?, original);
 
+    lab.network("vm")?.configure("ip -batch -", "route add 250.1.0.0/24 dev eth0")?;
+    lab.cli_on("vm", INSTALL).fails(1, "routes 250.1.0.0/24 through eth0").await?;
+    lab.network("vm")?.configure("ip -batch -", "route del 250.1.0.0/24")?;
+    assert_eq!(state(&lab).await?, original);
+
     lab.cli_on("vm", INSTALL).ok().await?;
     let installed = state(&lab).await?;
     lab.cli_on("vm", &format!("{INSTALL} --standby"))
@@ -64,6 +69,7 @@ async fn install_is_atomic_and_reversible() -> Result<()> {
         assert_eq!(state(&lab).await?, original);
     }
     lab.cli_on("vm", dp).exits(1).await?.assert_stderr("does not redirect traffic");
+    check_nonlocal_bind(&lab).await?;
 
     let with_saved_copy = "mount -t tmpfs tmpfs /var/lib && mkdir /var/lib/nftables && \
                            cp saved.nft /var/lib/nftables && exec \"$0\" uninstall transparent-proxy";
@@ -80,6 +86,18 @@ async fn install_is_atomic_and_reversible() -> Result<()> {
         chain("-X").ok().await?;
     }
     lab.finish()
+}
+
+/// A resolver on another host must not count as local just because its address can be bound.
+async fn check_nonlocal_bind(lab: &Lab) -> Result<()> {
+    lab.set_resolv_conf("vm", &format!("nameserver {}\n", lab.address("peer")?))?;
+    let dry_run = format!("{INSTALL} --dry-run");
+    let expected = lab.cli_on("vm", &dry_run).ok().await?.stdout;
+
+    let enable = "echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind";
+    lab.exec("vm", "sh").args(["-c", enable]).ok().await?;
+    assert_eq!(lab.cli_on("vm", &dry_run).ok().await?.stdout, expected);
+    Ok(())
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::{CURL_RESOLVE_FAILED, assert_refused, instance, resolve};
-use crate::support::wait_eq;
+use crate::support::{ExecExt as _, wait_eq};
 
 fn permission(service: &str, clients: &[&str]) -> String {
     let target = |name: &str| json!({"kind": "MeshService", "name": name});
@@ -175,6 +175,22 @@ async fn check_permissive_policy(lab: &Lab) -> Result<()> {
 
     lab.cli("delete meshtls plaintext --yes --wait").ok().await?;
     assert_refused(lab, "solo", &undeclared).await
+}
+
+#[tokio::test]
+async fn instance_is_withdrawn_when_its_host_changes_address() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    let api = Workload::new("api").transparent();
+    let lab = Lab::namespaces(Topology::new().zone("solo", 1).workload("solo", api)).await?;
+
+    let old = lab.address("api")?;
+    let change = format!("addr flush dev eth0 to {old}\naddr add 10.77.1.200/16 dev eth0");
+    lab.network("api")?.configure("ip -batch -", &change)?;
+
+    lab.wait_for_log("api-dp", "the host no longer has its address").await?;
+    let inspect = || lab.cli("inspect dataplanes").prints("Offline");
+    eventually("api is offline", inspect).await?;
+    lab.finish()
 }
 
 #[tokio::test]
