@@ -142,16 +142,20 @@ impl Sidecar<'_> {
         }
     }
 
+    /// Returns whether the Dataplane or one of its inbounds has this address.
+    pub(super) fn is_own_address(&self, ip: IpAddr) -> bool {
+        let own = &self.dataplane.networking;
+        let mut addresses =
+            own.inbound.iter().map(|inbound| &inbound.address).chain([&own.address]);
+        addresses.any(|text| text.parse() == Ok(ip))
+    }
+
     pub(super) fn application_cluster(
         &self,
         Application { address, protocol }: Application,
         settings: &ClusterSettings,
     ) -> ClusterPlan {
-        let own = &self.dataplane.networking;
-        let addresses = own.inbound.iter().map(|inbound| &inbound.address).chain([&own.address]);
-        let is_own =
-            addresses.filter_map(|text| text.parse().ok()).any(|ip: IpAddr| ip == address.0);
-        let source = (is_own && self.is_virtual(address))
+        let source = (self.is_own_address(address.0) && self.is_virtual(address))
             .then(|| TransparentProxying::source_for(address.0));
         ClusterPlan { source, ..ClusterPlan::application(address, protocol, settings) }
     }

@@ -203,9 +203,10 @@ impl<'a> Sidecar<'a> {
     fn add_server_outbounds(&mut self, name: &Arc<str>) {
         let Some(service) = self.mesh.service(name) else { return };
         for (external, server) in service.intercepted() {
-            // Calls to loopback are never redirected.
+            // Calls within the host are never redirected. Those from other hosts are, and would reach this outbound.
             if let Ok(ip) = server.address.parse::<IpAddr>()
                 && !ip.is_loopback()
+                && !self.is_own_address(ip)
                 && self.bind((ip, server.port)).is_ok()
             {
                 let destination = Destination { service: name.clone(), tags: external.subset() };

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::{CURL_RESOLVE_FAILED, assert_refused, instance, resolve};
-use crate::support::{ExecExt as _, wait_eq};
+use crate::support::{ExecExt as _, assert_omits, wait_eq};
 
 fn permission(service: &str, clients: &[&str]) -> String {
     let target = |name: &str| json!({"kind": "MeshService", "name": name});
@@ -129,6 +129,17 @@ async fn other_connections_pass_through_or_are_refused() -> Result<()> {
     }
     lab.wait_for_log("api-dp", "9090 was refused: mTLS is strict").await?;
     check_permissive_policy(&lab).await?;
+
+    // An outbound at the host's own address would also get the connections of other hosts.
+    let networking = json!({"address": format!("{api}:9090")});
+    let tags = json!({"kuma.io/service": "admin"});
+    let service =
+        json!({"type": "ExternalService", "name": "admin", "networking": networking, "tags": tags});
+    lab.apply(&service.to_string()).await?;
+    assert_refused(&lab, "solo", &format!("{api}:9090")).await?;
+    let listeners = lab.envoy_admin("api")?.get("/listeners").await?.body;
+    assert_omits(&listeners, &format!("{api}:9090"));
+    lab.cli("delete externalservice admin --yes --wait").ok().await?;
 
     lab.apply(&format!(
         "{MTLS_MESH}    mode: PERMISSIVE\nnetworking: {{outbound: {{passthrough: false}}}}"
