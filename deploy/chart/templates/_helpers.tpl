@@ -117,7 +117,7 @@ spec:
 
 {{- define "higuma.envVars" }}
             {{- range $name, $value := . }}
-            - {name: {{ toJson $name }}, value: {{ toJson (ternary $value (toJson $value) (kindIs "string" $value)) }}}
+            - {name: {{ toJson $name }}, value: {{ toJson (print $value) }}}
             {{- end }}
 {{- end -}}
 
