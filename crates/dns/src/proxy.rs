@@ -56,7 +56,7 @@ impl Resolver {
     }
 
     /// Returns how long a response can be held back before the client gives up on it.
-    fn patience(&self) -> Duration {
+    fn response_timeout(&self) -> Duration {
         self.timeout.unwrap_or(DEFAULT_CLIENT_TIMEOUT).min(SERVER_TIMEOUT) * 4 / 5
     }
 
@@ -243,7 +243,7 @@ impl DnsProxy {
     /// after the next has been asked, and may know a name that the next does not.
     async fn forward(&self, query: &[u8], transport: Transport) -> Vec<u8> {
         let resolver = self.resolver.borrow().clone();
-        let deadline = Instant::now() + resolver.patience();
+        let deadline = Instant::now() + resolver.response_timeout();
         let mut servers = resolver.servers.iter().enumerate();
         let mut exchanges = FuturesUnordered::new();
         let mut pending = BTreeSet::new();
