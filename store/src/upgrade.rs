@@ -17,7 +17,7 @@ impl SupportedVersions {
     /// The range for this binary, which must overlap with the previous release. `oldest` may
     /// increase by one per release; once it exceeds [`ClusterVersion::FIRST`], new clusters must
     /// start there too.
-    pub const CURRENT: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(15) };
+    pub const CURRENT: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(16) };
 
     /// Decodes a member's advertised range. Releases that predate cluster versions send 0.
     pub(crate) fn from_wire(oldest: u32, newest: u32) -> Self {

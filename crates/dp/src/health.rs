@@ -27,11 +27,11 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::expiry::Expiry;
 use crate::ports::is_claimed;
-use crate::redirect::{self, Bypass};
+use crate::redirect::{self, Bypass, Stage};
 use crate::{ControlPlane, ProxyDocument};
 pub(crate) use listening::{accept_queue_length, is_listening, is_own_address};
 use report::{InboundHealth, report_loop};
-use request::ProbeRequest;
+use request::{Outcome, ProbeRequest};
 use target::{Target, targets};
 use tracker::{Change, HealthTracker, ProbeResult};
 
@@ -112,7 +112,9 @@ async fn monitor(
 ) -> Infallible {
     let settings = target.settings;
     let mut tracker = HealthTracker::new(settings.healthy_threshold, settings.unhealthy_threshold);
+    let mut joining = None;
     if *on_standby.borrow() {
+        joining = Some(Stage::Joining.announce());
         let health = InboundHealth { on_standby: true, ..target.health(&tracker) };
         statuses.send_modify(|all| all[index] = Some(health));
         // An error means that the proxy is exiting.
@@ -143,7 +145,11 @@ async fn monitor(
         };
         if let Some(change) = result.and_then(|result| tracker.record(result)) {
             log_change(&target, &change, bypass);
-            statuses.send_modify(|all| all[index] = Some(target.health(&tracker)));
+            if tracker.is_ready() {
+                joining = None;
+            }
+            let health = InboundHealth { on_standby: joining.is_some(), ..target.health(&tracker) };
+            statuses.send_modify(|all| all[index] = Some(health));
         }
     }
 }
@@ -208,7 +214,7 @@ impl Prober {
         let source =
             self.redirected.filter(|ip| *ip == address.ip()).map(TransparentProxying::source_for);
         if self.active {
-            return try_connect(address, source, self.request.as_ref(), self.timeout).await;
+            return self.passes_probe(address, source).await;
         }
         if is_listening(address) {
             self.unobservable = None;
@@ -218,7 +224,7 @@ impl Prober {
             return Some(true);
         }
         // A refused connection is harmless, and at most one succeeds.
-        let connected = try_connect(address, source, None, self.timeout).await?;
+        let connected = try_connect(address, source, None, self.timeout).await? == Outcome::Passed;
         if connected && !is_listening(address) {
             tracing::warn!(
                 %address,
@@ -229,6 +235,18 @@ impl Prober {
         }
         Some(connected)
     }
+
+    async fn passes_probe(&self, address: SocketAddr, source: Option<IpAddr>) -> Option<bool> {
+        let request = self.request.as_ref();
+        let mut outcome = try_connect(address, source, request, self.timeout).await?;
+
+        // The application sees all callers at `source`, so one of them can use up its limit for that client.
+        if outcome == Outcome::Unavailable && address.is_ipv4() && is_own_address(address.ip()) {
+            let source = Some(TransparentProxying::PROBE_SOURCE);
+            outcome = try_connect(address, source, request, self.timeout).await.unwrap_or(outcome);
+        }
+        Some(outcome == Outcome::Passed)
+    }
 }
 
 /// Connects and makes the `request`, if there is one. Returns `None` if that failed for a local reason.
@@ -237,7 +255,7 @@ async fn try_connect(
     source: Option<IpAddr>,
     request: Option<&ProbeRequest>,
     limit: Duration,
-) -> Option<bool> {
+) -> Option<Outcome> {
     let connect = async {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         source.map(|ip| socket.bind((ip, 0).into())).transpose()?;
@@ -246,27 +264,27 @@ async fn try_connect(
         // The kernel may pick the unused target port as the source port, causing a TCP
         // self-connect.
         if stream.local_addr().ok() == stream.peer_addr().ok() {
-            return Ok(false);
+            return Ok(Outcome::Failed);
         }
         match request {
-            Some(request) => Ok(request.passes(stream).await),
-            None => std::io::Result::Ok(true),
+            Some(request) => Ok(request.send(stream).await),
+            None => std::io::Result::Ok(Outcome::Passed),
         }
     };
     match timeout(limit, connect).await {
-        Ok(Ok(is_up)) => Some(is_up),
+        Ok(Ok(outcome)) => Some(outcome),
         Ok(Err(error)) => match error.kind() {
             ErrorKind::ConnectionRefused
             | ErrorKind::ConnectionReset
             | ErrorKind::HostUnreachable
             | ErrorKind::NetworkUnreachable
-            | ErrorKind::TimedOut => Some(false),
+            | ErrorKind::TimedOut => Some(Outcome::Failed),
             _ => {
                 tracing::warn!(%address, %error, "failed to run health check");
                 None
             }
         },
-        Err(_) => Some(false),
+        Err(_) => Some(Outcome::Failed),
     }
 }
 
@@ -312,7 +330,9 @@ fn log_change(target: &Target, change: &Change, bypass: Option<Bypass>) {
 mod tests {
     use std::net::TcpListener;
 
+    use higuma_model::spec::Protocol;
     use higuma_testkit::loopback;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
 
@@ -339,5 +359,36 @@ mod tests {
             rustix::net::shutdown(&application, rustix::net::Shutdown::Both).unwrap();
             assert_eq!(passive.is_up(address).await, Some(false), "{bind}");
         }
+    }
+
+    /// Starts a server that responds with 503 to the clients that are `limited`.
+    async fn limiting_server(tasks: &mut JoinSet<()>, limited: fn(IpAddr) -> bool) -> SocketAddr {
+        let listener = tokio::net::TcpListener::bind((loopback(), 0)).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tasks.spawn(async move {
+            loop {
+                let (mut stream, client) = listener.accept().await.unwrap();
+                let status = if limited(client.ip()) { 503 } else { 200 };
+                stream.read_buf(&mut Vec::with_capacity(1024)).await.unwrap();
+                let response = format!("HTTP/1.1 {status} Any\r\ncontent-length: 0\r\n\r\n");
+                stream.write_all(response.as_bytes()).await.unwrap();
+                stream.read_to_end(&mut Vec::new()).await.ok();
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn limit_for_the_address_of_the_callers_does_not_fail_a_probe() {
+        let mut tasks = JoinSet::new();
+        let request = ProbeRequest::Http { path: "/".to_owned(), protocol: Protocol::Http };
+        let mut prober = Prober { request: Some(request), ..Prober::new(true, TIMEOUT) };
+
+        let busy =
+            limiting_server(&mut tasks, |client| client != TransparentProxying::PROBE_SOURCE).await;
+        assert_eq!(prober.is_up(busy).await, Some(true));
+
+        let failing = limiting_server(&mut tasks, |_| true).await;
+        assert_eq!(prober.is_up(failing).await, Some(false));
     }
 }

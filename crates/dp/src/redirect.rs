@@ -254,6 +254,13 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     } else if !args.no_persist {
         notes.push("The rules last until this host or container restarts.".to_owned());
     }
+    if args.wait && Stage::Joining.wait_for_end(rules.proxy_uid).is_err() {
+        notes.push(
+            "warning: the proxy finds its application unhealthy, so the mesh does not call this \
+             instance yet, and strict mTLS would cut it off. The proxy's log says why"
+                .to_owned(),
+        );
+    }
     if args.await_sidecar {
         notes.push("Waiting for the container kuma-sidecar: see its log.".to_owned());
     } else if !args.wait {

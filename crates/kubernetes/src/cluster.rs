@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use higuma_model::{Kind, Resource};
+use higuma_model::{Kind, Metric, QuotaScope, Resource, quota_remedy};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
 use crate::objects::{Manifest, Namespace, ObjectKey, Pod, Service, Slice};
+use crate::placement::Placement;
 
 /// The objects of one type.
 pub(crate) struct Table<T> {
@@ -149,7 +150,44 @@ pub struct RejectedObject {
     pub reason: String,
 }
 
+/// A namespace with sidecar injection whose pods cannot all join the mesh.
+#[derive(Debug, PartialEq, Eq)]
+pub struct OversizedNamespace {
+    pub name: Arc<str>,
+    pub reason: String,
+}
+
 impl Cluster {
+    /// Returns the namespaces with injection that have more Service ports than their quota `services`.
+    pub fn oversized_namespaces(&self, placement: &Placement) -> Vec<OversizedNamespace> {
+        let mut oversized = Vec::new();
+        for ((_, name), namespace) in &self.namespaces.items {
+            if !namespace.is_meshed || !placement.is_tenant(name) {
+                continue;
+            }
+            let Some(limit) = placement.quotas.limit(QuotaScope::Namespace, name, Metric::Services)
+            else {
+                continue;
+            };
+
+            let mut ports = 0;
+            for (_, service) in self.services.find(name, String::new()) {
+                if !service.selector.is_empty() {
+                    ports += service.ports.len() as u64;
+                }
+            }
+            if ports > limit {
+                let remedy = quota_remedy(QuotaScope::Namespace, name, Metric::Services);
+                let reason = format!(
+                    "its Services have {ports} ports, but its quota allows {limit} services, so some \
+                     pods with sidecars cannot start; {remedy}"
+                );
+                oversized.push(OversizedNamespace { name: name.clone(), reason });
+            }
+        }
+        oversized
+    }
+
     /// Returns the first few rejected objects of each kind in each namespace.
     pub fn rejected_objects(&self) -> Vec<RejectedObject> {
         const MAX_PER_NAMESPACE: usize = 8;

@@ -42,7 +42,7 @@ const INGRESS_PORT: u16 = 10_001;
 /// The name of the zone egresses' service account.
 const EGRESS: &str = "higuma-egress";
 const EGRESS_PORT: u16 = 10_002;
-const REDIRECT_PORTS: [u16; 2] =
+pub(crate) const REDIRECT_PORTS: [u16; 2] =
     [TransparentProxying::DEFAULT_INBOUND_PORT, TransparentProxying::DEFAULT_OUTBOUND_PORT];
 /// Maximum number of a pod's labels that become tags, leaving room for the computed ones.
 const MAX_LABEL_TAGS: usize = 48;
@@ -116,6 +116,11 @@ impl Pod {
     pub(crate) fn is_gateway(&self) -> bool {
         let value = self.annotation(GATEWAY);
         value == "provided" || switch(value) == Some(true)
+    }
+
+    /// Returns whether it runs a zone ingress or a zone egress.
+    pub(crate) fn is_zone_proxy(&self) -> bool {
+        self.labels.get(PROXY_LABEL).is_some_and(|proxy| proxy == "ingress" || proxy == "egress")
     }
 
     /// Returns the inbound ports that bypass the proxy.

@@ -7,20 +7,23 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use higuma_model::spec::{ClusterService, Mesh, MeshServicesMode};
 use higuma_model::{
-    CLUSTER_KEYS_PREFIX, DEFAULT_MESH, Document, Key, Kind, Labels, Resource, SYSTEM_NAMESPACES,
-    Snapshot, labels,
+    CLUSTER_KEYS_PREFIX, ClusterVersion, DEFAULT_MESH, Document, Key, Kind, Labels, Resource,
+    SYSTEM_NAMESPACES, Snapshot, labels,
 };
 use serde_json::{Value, json};
 
 use crate::api::{switch, text};
 use crate::cluster::Cluster;
 use crate::dataplane::{GATEWAY, SERVICE_NAME_TAG, is_reserved};
+use crate::meshed::meshed_pods;
 use crate::objects::{DISABLE_MTLS, Manifest, ObjectKey, Service};
 use crate::placement::Placement;
 use crate::unmeshed::{DerivedService, NamespaceView};
 
 /// The namespace of a cluster-scoped object.
 const CLUSTER_SCOPE: &str = "";
+/// The kinds that users cannot write.
+const GENERATED_KINDS: [Kind; 2] = [Kind::ClusterService, Kind::MeshedPods];
 
 /// What one object asks for.
 pub(crate) struct Wanted {
@@ -123,6 +126,10 @@ impl Desired {
                     }
                 }
             }
+
+            if let Some(pods) = self.pods_document(namespace, snapshot) {
+                documents.insert((pods.kind, (namespace.clone(), namespace.clone()), true), pods);
+            }
         }
 
         self.entries.retain(|source, wanted| {
@@ -134,6 +141,20 @@ impl Desired {
             let wanted = Wanted { document: Ok(document), disables_mtls: false, manifest: None };
             self.entries.entry(source).or_insert_with(|| Arc::new(wanted));
         }
+    }
+
+    /// Returns the MeshedPods of a namespace, if it has any.
+    fn pods_document(&self, namespace: &str, snapshot: &Snapshot) -> Option<Document> {
+        if snapshot.cluster_version() < ClusterVersion::MESHED_PODS {
+            return None;
+        }
+
+        let uid = self.cluster.uid()?;
+        let pods = meshed_pods(&self.cluster, snapshot, namespace);
+        if pods.groups.is_empty() {
+            return None;
+        }
+        Some(document(Kind::MeshedPods, namespace.to_owned(), uid, json!(pods)))
     }
 
     /// Returns the ClusterService of a Service, and its MeshService if its mesh has them.
@@ -209,12 +230,12 @@ impl Desired {
                 invalid.extend(names.map(|name| (*kind, name, &**namespace)));
             }
         }
-        let kinds = self.cluster.manifests.keys().copied().chain([Kind::ClusterService]);
+        let kinds = self.cluster.manifests.keys().copied().chain(GENERATED_KINDS);
         let stored = kinds.flat_map(|kind| snapshot.of_kind(kind)).map(AsRef::as_ref);
         let is_obsolete = |resource: &&Resource| {
             let (key, source) = (&resource.key, resource.source_cluster());
             let namespace = source_namespace(&resource.labels);
-            let is_generated = key.kind() == Kind::ClusterService
+            let is_generated = GENERATED_KINDS.contains(&key.kind())
                 || key.kind() == Kind::MeshService
                     && resource
                         .labels
@@ -261,6 +282,10 @@ impl Desired {
 
 /// Returns the namespaces whose generated resources depend on a change of the store, or `None` if all may.
 fn changed_namespaces(snapshot: &Snapshot, before: &Snapshot) -> Option<BTreeSet<Arc<str>>> {
+    if snapshot.cluster_version() != before.cluster_version() {
+        return None;
+    }
+
     let mut namespaces = BTreeSet::new();
     for key in snapshot.since(before).keys() {
         match key.kind() {

@@ -161,8 +161,10 @@ impl<'a> Importer<'a> {
         });
         let mut is_settled = true;
         let mut writes = BTreeMap::<&str, usize>::new();
-        // Meshes sort first.
-        for (source, wanted) in entries {
+        // A namespace's other changes must not keep it from releasing its pods' addresses. Then meshes sort first.
+        let (pods, others): (Vec<_>, Vec<_>) =
+            entries.iter().partition(|((kind, ..), _)| *kind == Kind::MeshedPods);
+        for (source, wanted) in pods.into_iter().chain(others) {
             if self.desired.is_replaced(source) {
                 self.attempts.remove(source);
                 continue;

@@ -2,6 +2,7 @@
 
 mod identity;
 mod injection;
+mod meshed;
 mod proxies;
 mod resources;
 mod unmeshed;

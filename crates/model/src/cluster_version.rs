@@ -27,6 +27,9 @@ impl ClusterVersion {
     /// The first version that hides the parts of a synced backlog until all have arrived.
     pub const STAGED_SYNC: Self = Self(15);
 
+    /// The first version with the kind MeshedPods.
+    pub const MESHED_PODS: Self = Self(16);
+
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)

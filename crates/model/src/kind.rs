@@ -333,6 +333,13 @@ kinds! {
     MeshIdentity: KindInfo { path: "meshidentities", since: ClusterVersion(13), ..service(&identity::MESH_IDENTITY) },
     MeshTrust: KindInfo { path: "meshtrusts", since: ClusterVersion(13), ..service(&identity::MESH_TRUST) },
     ZoneEgress: KindInfo { path: "zoneegresses", wire: WireFormat::Json, since: ClusterVersion(13), ..ZONE_DEFAULTS },
+    /// The pods with sidecars in a Kubernetes namespace. Local to a zone and specific to Higuma.
+    MeshedPods: KindInfo {
+        path: "meshed-pods",
+        hashed: false,
+        since: ClusterVersion::MESHED_PODS,
+        ..LOCAL_DEFAULTS
+    },
 }
 
 impl Kind {

@@ -33,6 +33,9 @@ const SEPARATOR: char = '|';
 const RESERVED_PREFIXES: [&str; 5] =
     ["direct_access:", "inbound:", "meshpassthrough:", "metrics:", "outbound:"];
 
+/// The cluster that calls a pod at its own address, whichever services it has.
+pub(crate) const PODS_CLUSTER: &str = "direct_access:|pods";
+
 /// Returns a service's cluster name: the service name as in Kuma, plus a hash of `tags` if there
 /// are any or the name is reserved. `tags` excludes the service tag.
 pub(crate) fn cluster(service: &str, tags: &Tags) -> String {

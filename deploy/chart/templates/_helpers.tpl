@@ -117,7 +117,9 @@ spec:
 
 {{- define "higuma.envVars" }}
             {{- range $name, $value := . }}
-            - {name: {{ toJson $name }}, value: {{ toJson (print $value) }}}
+            {{- $json := toJson $value }}
+            {{- $isText := eq $json (toJson (print $value)) }}
+            - {name: {{ toJson $name }}, value: {{ if $isText }}{{ $json }}{{ else }}{{ toJson $json }}{{ end }}}
             {{- end }}
 {{- end -}}
 

@@ -60,8 +60,10 @@ impl Delivery {
         all.append(&mut delivery.report.skipped);
         all.extend(zone.rejected.borrow().by_global(&zone.name, &view.snapshot));
         if let Some(watcher) = &zone.kubernetes {
-            let objects = watcher.cluster().borrow().rejected_objects();
-            all.extend(skipped::describe_objects(&zone.role, objects));
+            let cluster = watcher.cluster().borrow().clone();
+            let namespaces = cluster.oversized_namespaces(watcher.placement());
+            all.extend(skipped::describe_objects(&zone.role, cluster.rejected_objects()));
+            all.extend(skipped::describe_namespaces(&zone.role, namespaces));
         }
         let unlisted = everywhere.unlisted.iter().chain(&delivery.report.unlisted_skips);
         let skipped = skipped::select(&zone.role, all, unlisted);

@@ -6,7 +6,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use higuma_api::progress::{self as api, SkippedResource};
 use higuma_kds::inbox::{MAX_SKIPPED, MAX_UNLISTED_OWNERS, Skipped, UnlistedSkips};
-use higuma_kubernetes::RejectedObject;
+use higuma_kubernetes::{OversizedNamespace, RejectedObject};
 use higuma_model::{Key, Owner, Role, Snapshot, fair_order};
 use higuma_xds::{Impact, Problem};
 
@@ -66,11 +66,7 @@ pub(crate) fn describe<'a>(
 
 /// Describes the Kubernetes objects that the zone has rejected. They are not stored, so they belong to no mesh.
 pub(super) fn describe_objects(role: &Role, objects: Vec<RejectedObject>) -> Vec<Skipped> {
-    let zone = match role {
-        Role::Zone(zone) => zone,
-        Role::Global | Role::Standalone(_) => "",
-    };
-
+    let zone = owning_zone(role);
     let mut skipped = Vec::new();
     for RejectedObject { kind, namespace, name, reason } in objects {
         let reason = format!("its Kubernetes object is rejected: {reason}");
@@ -88,6 +84,30 @@ pub(super) fn describe_objects(role: &Role, objects: Vec<RejectedObject>) -> Vec
         });
     }
     skipped
+}
+
+/// Describes the namespaces that do not fit into the mesh.
+pub(super) fn describe_namespaces(
+    role: &Role,
+    namespaces: Vec<OversizedNamespace>,
+) -> Vec<Skipped> {
+    let describe = |OversizedNamespace { name, reason }| Skipped {
+        r#type: "Namespace".to_owned(),
+        name: name.to_string(),
+        zone: owning_zone(role).to_owned(),
+        namespace: name.to_string(),
+        reason,
+        ..Skipped::default()
+    };
+    namespaces.into_iter().map(describe).collect()
+}
+
+/// Returns the zone that owns a cluster's objects, which is empty unless there is a global control plane.
+fn owning_zone(role: &Role) -> &str {
+    match role {
+        Role::Zone(zone) => zone,
+        Role::Global | Role::Standalone(_) => "",
+    }
 }
 
 /// Returns each resource once, and no more than fit in a report. The newest changes of each owner are

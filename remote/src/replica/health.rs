@@ -22,7 +22,7 @@ pub(crate) struct InboundHealth {
     #[serde(default)]
     pub(crate) address: String,
     pub(crate) ready: bool,
-    /// Whether it is not ready because its host redirects no traffic yet.
+    /// Whether the proxy started before its host redirected traffic, and this inbound has not been ready since.
     #[serde(default)]
     pub(crate) on_standby: bool,
     /// The address where the application was found, if it differs from the Dataplane's default.
@@ -80,7 +80,7 @@ pub(crate) fn apply(document: &Document, report: &[InboundHealth]) -> Option<Doc
     changed.then(|| Document { spec, ..document.clone() })
 }
 
-/// Returns whether a proxy's host has yet to redirect traffic to it.
+/// Returns whether a proxy has yet to take over its application's calls.
 pub(crate) fn is_on_standby(report: &[InboundHealth]) -> bool {
     !report.is_empty() && report.iter().all(|inbound| inbound.on_standby)
 }

@@ -298,7 +298,7 @@ impl Rules {
         let v4 = TransparentProxying::source_for(Ipv4Addr::UNSPECIFIED.into());
         let v6 = TransparentProxying::source_for(Ipv6Addr::UNSPECIFIED.into());
         vec![
-            format!("{proxy} ip saddr {v4} dnat ip to ip daddr"),
+            format!("{proxy} ip saddr {v4}/31 dnat ip to ip daddr"),
             format!("{proxy} ip6 saddr {v6} ip6 daddr != {v6} dnat ip6 to ip6 daddr"),
         ]
     }
@@ -406,8 +406,10 @@ impl Rules {
             let v4 = TransparentProxying::source_for(Ipv4Addr::UNSPECIFIED.into());
             let v6 = TransparentProxying::source_for(Ipv6Addr::UNSPECIFIED.into());
             let ports = set("tcp dport != ", &self.inbound.ports, " ").unwrap_or_default();
-            let families =
-                [format!("ip daddr != 127.0.0.0/8 ip saddr != {v4}"), format!("ip6 saddr != {v6}")];
+            let families = [
+                format!("ip daddr != 127.0.0.0/8 ip saddr != {v4}/31"),
+                format!("ip6 saddr != {v6}"),
+            ];
             for (mut addresses, to_inbound) in families.into_iter().zip(TO_INBOUND) {
                 if self.platform == Platform::Host {
                     addresses += &format!(" {to_inbound}");

@@ -15,12 +15,16 @@ const SOCKET_TABLE: &str = "/proc/net/udp";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Covers an operator who starts or stops the proxy by hand, and a long drain time.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
+/// Covers the first health checks of an application that already runs.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A stage in which a transparent proxy accepts connections.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stage {
     /// Other proxies may call this one.
     Serving,
+    /// An inbound has not been healthy since the proxy started on standby. This overlaps with `Serving`.
+    Joining,
     /// The proxy has left the mesh, and exits after its drain time.
     Draining,
     /// Like `Draining`, but no replica of the zone has confirmed the departure, so other proxies may keep calling.
@@ -33,6 +37,7 @@ impl Stage {
             Self::Serving => Ipv4Addr::new(127, 150, 6, 1),
             Self::Draining => Ipv4Addr::new(127, 150, 6, 2),
             Self::Stranded => Ipv4Addr::new(127, 150, 6, 3),
+            Self::Joining => Ipv4Addr::new(127, 150, 6, 4),
         }
     }
 
@@ -43,13 +48,14 @@ impl Stage {
 
     /// Blocks until a proxy of the user `uid` is in this stage.
     pub(super) fn wait_for_start(self, uid: u32) -> Result<()> {
-        wait_until(|| self.is_announced(uid))
+        wait_until(WAIT_TIMEOUT, || self.is_announced(uid))
     }
 
     /// Blocks until no proxy of the user `uid` is in this stage.
     pub(super) fn wait_for_end(self, uid: u32) -> Result<()> {
+        let timeout = if matches!(self, Self::Joining) { JOIN_TIMEOUT } else { WAIT_TIMEOUT };
         // The table is not a snapshot: one reading can miss a socket while others are closed.
-        wait_until(|| Ok(!self.is_announced(uid)? && !self.is_announced(uid)?))
+        wait_until(timeout, || Ok(!self.is_announced(uid)? && !self.is_announced(uid)?))
     }
 
     pub(super) fn is_announced(self, uid: u32) -> io::Result<bool> {
@@ -68,10 +74,10 @@ impl Stage {
     }
 }
 
-fn wait_until(condition: impl Fn() -> io::Result<bool>) -> Result<()> {
+fn wait_until(timeout: Duration, condition: impl Fn() -> io::Result<bool>) -> Result<()> {
     let start = Instant::now();
     while !condition().with_context(|| format!("failed to read {SOCKET_TABLE}"))? {
-        ensure!(start.elapsed() < WAIT_TIMEOUT, "timed out after {WAIT_TIMEOUT:?}");
+        ensure!(start.elapsed() < timeout, "timed out after {timeout:?}");
         std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())

@@ -281,6 +281,7 @@ fn schema_for(kind: Kind) -> &'static [Field] {
         Kind::ZoneEgress => proxies::ZONE_EGRESS,
         Kind::Vip => system::VIP,
         Kind::ClusterService => system::CLUSTER_SERVICE,
+        Kind::MeshedPods => system::MESHED_PODS,
         Kind::MtlsProgress => system::MTLS_PROGRESS,
         Kind::Presence => system::PRESENCE,
         // The other schemas are generated from types.

@@ -43,6 +43,16 @@ const ENDPOINT_GROUP: &[Field] =
     &[field(1, "tags", TAGS), field(2, "ready", List(&Text)), field(3, "terminating", List(&Text))];
 
 /// Specific to Higuma.
+pub(super) const MESHED_PODS: &[Field] = &[field(1, "groups", List(&Message(POD_GROUP)))];
+
+const POD_GROUP: &[Field] = &[
+    field(1, "mesh", Text),
+    field(2, "isHeadless", Bool),
+    field(3, "ports", List(&Uint32)),
+    field(4, "addresses", List(&Text)),
+];
+
+/// Specific to Higuma.
 pub(super) const MTLS_PROGRESS: &[Field] = &[
     field(1, "takesPlain", Bool),
     field(2, "takesTls", Bool),

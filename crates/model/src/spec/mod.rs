@@ -8,6 +8,7 @@ mod ingress;
 mod insight;
 mod lenient;
 mod mesh;
+mod meshed_pods;
 mod metrics;
 mod mtls_progress;
 mod policy;
@@ -39,6 +40,7 @@ pub use mesh::{
     MeshNetworking, MeshOutbound, MeshServices, MeshServicesMode, Mtls, MtlsMode, ProxyConstraints,
     Rotation, Routing, TagRule,
 };
+pub use meshed_pods::{MeshedPods, PodGroup};
 pub use metrics::{
     ApplicationMetrics, EnvoyMetrics, METRICS_SERVICE, Metrics, MetricsBackend, Prometheus,
 };

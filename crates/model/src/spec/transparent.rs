@@ -99,8 +99,12 @@ impl TransparentProxying {
         .flatten()
     }
 
+    /// The source address of the health checks that must not share a limit with the application's callers. It is in
+    /// one /31 network with [`source_for`](Self::source_for).
+    pub const PROBE_SOURCE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 7));
+
     /// Returns the source address of the proxy's connections to an application on its own host.
-    /// Connections from any other source are redirected to the proxy.
+    /// Its connections from other networks are redirected to its inbounds.
     pub const fn source_for(application: IpAddr) -> IpAddr {
         match application {
             IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::new(127, 0, 0, 6)),

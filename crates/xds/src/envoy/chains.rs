@@ -18,9 +18,9 @@ use higuma_policy::plan::{ConnectionSettings, Limit};
 use prost::{Message as _, Name as _};
 use serde::{Deserialize, Serialize};
 
-use super::matcher;
 use super::message::{duration, pack};
 use super::permitted::{self, Permitted};
+use super::{fallback, matcher};
 use crate::config::{Encoded, References};
 use crate::plan::{ListenerPlan, UnmeshedAccess};
 
@@ -136,8 +136,9 @@ impl History {
         self
     }
 
-    /// Expands a listener that has at most one mTLS and one plaintext chain.
+    /// Expands a listener that has at most one mTLS and one plaintext chain, apart from its [`fallback`].
     fn apply(&self, mut listener: Listener) -> Listener {
+        let fallback = fallback::take(&mut listener);
         let (mut mtls, mut plaintext) = (None, None);
         for chain in std::mem::take(&mut listener.filter_chains) {
             let (name, current) = match chain.transport_socket {
@@ -156,6 +157,9 @@ impl History {
             listener.filter_chains.extend(chains);
         }
         listener.filter_chain_matcher = Some(matcher::sidecar(mtls, plaintext));
+        if let Some(fallback) = fallback {
+            fallback.insert_into(&mut listener);
+        }
         listener
     }
 }

@@ -18,8 +18,8 @@ use super::cluster::SHARED_BUFFER_BYTES;
 use super::message::{self, address, duration, pack, seconds, text_value, uint32};
 use super::permitted::Permitted;
 use super::{
-    access_log, failures, filter, http, limits, matcher, passthrough, protocol, rbac, route,
-    timeouts, tls, tracing,
+    access_log, failures, fallback, filter, http, limits, matcher, passthrough, protocol, rbac,
+    route, timeouts, tls, tracing,
 };
 use crate::config::{Encoded, NamedResource, References, ResourceType, digest};
 use crate::names::{self, ZonalSni};
@@ -88,6 +88,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
                 has_producer_timeouts: plan.has_producer_timeouts,
                 ..refs
             };
+            fallback::add(&mut listener, plan);
             let history = History::http(&conf.connection, permitted());
             chains::encode(listener, &history.with_servers_of(plan), refs)
         }
@@ -101,6 +102,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             listener
                 .access_log
                 .extend((plan.direction == Direction::Inbound).then(failures::tcp_inbound));
+            fallback::add(&mut listener, plan);
             // Without ECDS, any change of the rules replaces the chain.
             let history = History::tcp(ecds.then(permitted).flatten());
             chains::encode(listener, &history.with_servers_of(plan), refs)
@@ -119,8 +121,10 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             let clusters =
                 unmatched.allowed.iter().map(|(_, cluster)| cluster).chain(&unmatched.others);
             let by_name = unmatched.resolves_names().then(|| names::PASSTHROUGH_BY_NAME.into());
+            let pods = (!unmatched.pods.is_empty()).then(|| names::PODS_CLUSTER.into());
+            let refs = References::clusters(clusters.cloned().chain(by_name).chain(pods));
             let listener = passthrough::listener(listener(plan, |_| Vec::new()), plan, unmatched);
-            Encoded::new(listener, References::clusters(clusters.cloned().chain(by_name)))
+            Encoded::new(listener, refs)
         }
         Handler::Probes(route) => {
             let refs = References { routes: vec![route.clone()], ..References::default() };

@@ -112,7 +112,7 @@ pub(super) fn first_of(matchers: impl IntoIterator<Item = FieldMatcher>) -> Matc
     MatcherType::MatcherList(MatcherList { matchers: matchers.into_iter().collect() })
 }
 
-fn when(input: Any, pattern: MatchPattern, on_match: OnMatch) -> FieldMatcher {
+pub(super) fn when(input: Any, pattern: MatchPattern, on_match: OnMatch) -> FieldMatcher {
     FieldMatcher { predicate: Some(is(input, pattern)), on_match: Some(on_match) }
 }
 

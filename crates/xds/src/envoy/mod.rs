@@ -12,6 +12,7 @@ mod bootstrap;
 pub(crate) mod chains;
 mod cluster;
 mod failures;
+mod fallback;
 mod filter;
 mod forward_proxy;
 mod handshake;

@@ -88,6 +88,11 @@ pub(super) fn listener(
     if !closed.is_empty() {
         add(vec![is_within(closed)], tcp_chain(&Err(Refusal::NotReachable)));
     }
+    for (ports, addresses) in &unmatched.pods {
+        let is_pod = is_within(addresses.iter().filter_map(host).collect());
+        let has_inbound = any_of(ports.iter().copied().map(has_port).collect());
+        add(vec![is_pod, has_inbound], tcp_chain(&Ok(names::PODS_CLUSTER.into())));
+    }
     // A chain for HTTP names rejects all other names, so it comes after the networks and its port's.
     let mut allowed: Vec<_> = unmatched.allowed.iter().collect();
     allowed.sort_by_key(|(entry, _)| (matches!(entry.host, Host::Name(_)), entry.port.is_none()));
@@ -133,6 +138,14 @@ fn is_within(cidr_ranges: Vec<CidrRange>) -> Predicate {
     predicate(pack(input::DestinationIpInput {}), single_predicate::Matcher::CustomMatch(matcher))
 }
 
+/// Combines at least one predicate. A list needs two.
+fn any_of(mut predicate: Vec<Predicate>) -> Predicate {
+    if predicate.len() == 1 {
+        return predicate.remove(0);
+    }
+    Predicate { match_type: Some(MatchType::OrMatcher(PredicateList { predicate })) }
+}
+
 fn has_port(port: u16) -> Predicate {
     is(pack(input::DestinationPortInput {}), MatchPattern::Exact(port.to_string()))
 }
@@ -166,7 +179,7 @@ fn conditions(PassthroughMatch { host, port, protocol }: &PassthroughMatch) -> V
     port.into_iter().chain(host).chain(protocol).collect()
 }
 
-fn tcp_chain(to: &Result<Arc<str>, Refusal>) -> pb::FilterChain {
+pub(super) fn tcp_chain(to: &Result<Arc<str>, Refusal>) -> pb::FilterChain {
     // A TCP proxy closes the connection if its cluster does not exist.
     let cluster = to.clone().unwrap_or_else(|_| names::NO_BACKEND.into());
     let mut proxy = filter::proxy(&cluster, &[(cluster.clone(), 1)], Limit::Never, 1);

@@ -46,7 +46,11 @@ pub(super) fn downstream(
 pub(super) fn upstream(
     UpstreamTls { mesh, services, sni, zone, params }: &UpstreamTls,
 ) -> core::TransportSocket {
-    let peers = services.iter().map(|tag| exact(names::spiffe_id(mesh, tag)));
+    let mut peers = Vec::from_iter(services.iter().map(|tag| exact(names::spiffe_id(mesh, tag))));
+    if peers.is_empty() {
+        peers.push(prefix(names::spiffe_id(mesh, "")));
+    }
+
     let mut common = common(mesh, peers, params.as_deref());
     common.alpn_protocols = vec![CLIENT_ALPN.to_owned()];
     common.alpn_protocols.extend(zone.as_deref().map(names::zone_alpn));

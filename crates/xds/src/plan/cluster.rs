@@ -21,9 +21,11 @@ use crate::world::{EndpointChoice, Endpoints, Preference, Service, ServiceFacts,
 /// How many clusters it takes to use all connections of an ingress or an egress. This also ends a forwarding loop.
 const CONNECTION_SHARES: u32 = 4;
 
-/// Connect timeout from the zone ingress to an instance. It is shorter than the caller's 5 s, so
-/// the ingress tries another instance before the caller times out.
-const INGRESS_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Connect timeout from the zone ingress to an instance. The ingress must try another instance before the caller times
+/// out, or the caller would eject the whole zone. A slower connection has lost a packet, and would take over a second.
+const INGRESS_CONNECT_TIMEOUT: Duration = Duration::from_millis(750);
+/// Connect timeout of a [timer](ClusterPlan::timer).
+const TIMER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// As long as Linux retries a connection by default, so that the application's own timeout applies.
 const PASSTHROUGH_CONNECT_TIMEOUT: Duration = Duration::from_secs(127);
 /// Connections to a service in other zones are replaced after this many requests, because an ingress
@@ -117,7 +119,7 @@ impl MirrorLimits {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct UpstreamTls {
     pub(crate) mesh: Arc<str>,
-    /// The service tags of which the server must have one. Never empty.
+    /// The service tags of which the server must have one. If empty, it can have any in the mesh.
     pub(crate) services: Vec<Arc<str>>,
     /// `None` if it would be too long, which makes other zones unreachable.
     pub(crate) sni: Option<String>,
@@ -360,7 +362,7 @@ impl ClusterPlan {
             log_path: None,
             logs_all_failures: false,
         };
-        let settings = ClusterSettings::new(INGRESS_CONNECT_TIMEOUT, Limit::Never);
+        let settings = ClusterSettings::new(TIMER_CONNECT_TIMEOUT, Limit::Never);
         Self {
             health_check: Some(Arc::new(check)),
             ..Self::new(name, Discovery::Static(address), &settings)

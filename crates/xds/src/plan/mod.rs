@@ -42,8 +42,8 @@ pub(crate) use logs::log_size;
 pub(crate) use outbound::{BoundOutbound, Discarded, Outbound};
 pub(crate) use resources::{
     Address, Authorization, Availability, Direction, EgressChain, FilterKind, FilterPlan, Handler,
-    HostnamePlan, HttpPlan, ListenerPlan, Refusal, RouteTable, Unmatched, UnmeshedAccess,
-    VipAction, VipMatch, VipRule,
+    HostnamePlan, HttpPlan, InboundFallback, ListenerPlan, Refusal, RouteTable, Unmatched,
+    UnmeshedAccess, VipAction, VipMatch, VipRule,
 };
 pub(crate) use whole::WholeProxy;
 
@@ -207,7 +207,8 @@ pub(crate) fn replan<'a>(
     let mut sidecar = Sidecar::new(world, proxy, (mesh, dataplane), (&target, policies));
     for bound in outbounds {
         let outbound = sidecar.outbound(&bound.outbound.plan.destination);
-        sidecar.add_listener(bound.listener.address, outbound);
+        let fallback = bound.listener.inbound_fallback.clone();
+        sidecar.add_listener(bound.listener.address, outbound, fallback);
     }
     Some(sidecar.plan)
 }

@@ -20,8 +20,8 @@ use super::cluster::MirrorLimits;
 use super::costs::{self, OutboundCosts, OutboundSize, Site};
 use super::external::ExternalUse;
 use super::{
-    Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HttpPlan, ListenerPlan,
-    PRIVATE_HEADERS, RouteTable, Sidecar, SkipReason, health_check_keys, policy_key,
+    Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HttpPlan, InboundFallback,
+    ListenerPlan, PRIVATE_HEADERS, RouteTable, Sidecar, SkipReason, health_check_keys, policy_key,
 };
 use crate::cache::Shared;
 use crate::names;
@@ -256,6 +256,15 @@ impl Sidecar<'_> {
     }
 
     pub(super) fn add_outbound(&mut self, address: Address, destination: &Destination) {
+        self.add_outbound_with_fallback(address, destination, None);
+    }
+
+    pub(super) fn add_outbound_with_fallback(
+        &mut self,
+        address: Address,
+        destination: &Destination,
+        fallback: Option<InboundFallback>,
+    ) {
         let outbound = self.outbound_within_quotas(destination);
         self.report_skipped_traffic_log(&outbound.plan.logs, &outbound.inputs.selection);
         self.plan.add_notes(&self.mesh_name, &outbound.notes);
@@ -282,7 +291,7 @@ impl Sidecar<'_> {
             tags.insert(SERVICE_TAG.to_owned(), destination.service.to_string());
             tags
         });
-        self.add_listener(address, outbound);
+        self.add_listener(address, outbound, fallback);
     }
 
     /// Returns a cluster of `service`, without its health check if the service's owners have too many endpoints.
@@ -472,7 +481,12 @@ impl Sidecar<'_> {
     }
 
     /// Adds the listener of an outbound, with its route table or filter.
-    pub(super) fn add_listener(&mut self, address: Address, outbound: Arc<Outbound>) {
+    pub(super) fn add_listener(
+        &mut self,
+        address: Address,
+        outbound: Arc<Outbound>,
+        inbound_fallback: Option<InboundFallback>,
+    ) {
         let handler = self.add_handler(&outbound);
         let service = Some(outbound.plan.destination.service.clone());
         let listener = ListenerPlan {
@@ -481,6 +495,7 @@ impl Sidecar<'_> {
             is_virtual: self.is_virtual(address),
             external_servers: outbound.inputs.external.servers.iter().copied().collect(),
             unmeshed: outbound.inputs.external.unmeshed_access(),
+            inbound_fallback,
             ..ListenerPlan::new(self.proxy, Direction::Outbound, address, handler)
         };
         let listener = self.world.cache().listeners.intern(&listener);

@@ -53,7 +53,7 @@ impl Sidecar<'_> {
 
         let others = std::mem::replace(&mut all.others, Ok(name));
         let vips = all.vips.extract_if(.., |rule| matches!(rule.matches, VipMatch::Passthrough(_)));
-        let inspected = Unmatched { closed: Arc::default(), vips: vips.collect(), allowed, others };
+        let inspected = Unmatched { vips: vips.collect(), allowed, ..Unmatched::new(others) };
         let handler = Handler::Redirected(inspected);
         let listener = ListenerPlan {
             is_internal: true,

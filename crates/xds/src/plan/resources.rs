@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::cache::Shared;
 use crate::names;
 use crate::proxy::{ListenerRevision, Proxy};
-use crate::world::{Fallback, MeshWorld};
+use crate::world::{Fallback, MeshWorld, PodsByPorts};
 
 /// An IP address and a port.
 pub(crate) type Address = (IpAddr, u16);
@@ -52,7 +52,18 @@ pub(crate) struct ListenerPlan {
     pub(crate) external_servers: Vec<u64>,
     /// Set for an outbound to services with unmeshed endpoints.
     pub(crate) unmeshed: Option<UnmeshedAccess>,
+    /// Set for an outbound at an address that may be one of the host's.
+    pub(crate) inbound_fallback: Option<InboundFallback>,
     pub(crate) handler: Handler,
+}
+
+/// How an outbound treats the connections of other hosts, which Envoy hands to it by their destination alone.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct InboundFallback {
+    /// The port to which the host redirects them.
+    pub(crate) redirect_port: u16,
+    /// The cluster for connections to undeclared ports, or the reason they are refused.
+    pub(crate) cluster: Result<Arc<str>, Refusal>,
 }
 
 /// Whether a sidecar's passthrough settings let an outbound call all of its unmeshed endpoints.
@@ -94,6 +105,7 @@ impl ListenerPlan {
             has_producer_timeouts: false,
             external_servers: Vec::new(),
             unmeshed: None,
+            inbound_fallback: None,
             handler,
         }
     }
@@ -213,6 +225,8 @@ pub(crate) enum Handler {
 pub(crate) struct Unmatched {
     /// Destinations that are always refused.
     pub(crate) closed: Arc<[IpAddr]>,
+    /// The pods that are called with mTLS, through the cluster [`names::PODS_CLUSTER`].
+    pub(crate) pods: PodsByPorts,
     /// The exceptions to the rule that VIPs are refused. The first that matches applies.
     pub(crate) vips: Vec<VipRule>,
     /// Allowed destinations, each with its cluster.
@@ -222,6 +236,17 @@ pub(crate) struct Unmatched {
 }
 
 impl Unmatched {
+    /// Treats all destinations alike.
+    pub(super) fn new(others: Result<Arc<str>, Refusal>) -> Self {
+        Self {
+            closed: Arc::default(),
+            pods: PodsByPorts::new(),
+            vips: Vec::new(),
+            allowed: Vec::new(),
+            others,
+        }
+    }
+
     /// Returns whether it needs the cluster [`names::PASSTHROUGH_BY_NAME`].
     pub(crate) fn resolves_names(&self) -> bool {
         self.vips.iter().any(|rule| matches!(rule.action, VipAction::Resolve(_)))

@@ -9,20 +9,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::spec::{Redirect, TransparentProxying};
-use higuma_model::{Account, Key, Owner, QuotaScope};
+use higuma_model::{Account, Owner, QuotaScope};
 use higuma_policy::plan::{ConnectionSettings, Limit, Passthrough};
 use higuma_policy::{ANY_SERVICE, Destination, NAMESPACE_LABEL, Tags};
 
 use super::costs::{GATEWAY_LISTENER_BYTES, LISTENER_BYTES};
 use super::outbound::VIP_PORT;
 use super::{
-    Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HostnamePlan, ListenerPlan,
-    Refusal, Sidecar, Unmatched, UpstreamTls,
+    Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HostnamePlan,
+    InboundFallback, ListenerPlan, Refusal, Sidecar, Unmatched, UpstreamTls,
 };
 use crate::cache::Shared;
+use crate::config::digest;
 use crate::names;
 use crate::proxy::{ListenerRevision, Problem};
-use crate::world::{Service, ServiceOwner, VipClaim};
+use crate::world::{PodsByPorts, Service, ServiceOwner, VipClaim};
 
 const API_SERVER_CLUSTER: &str = "outbound:passthrough:kubernetes";
 const API_SERVER_PORT: u16 = 443;
@@ -34,6 +35,17 @@ type DirectServices<'a> = BTreeMap<&'a str, &'a Service>;
 struct DirectRoute {
     cluster: Shared<ClusterPlan>,
     filter: Shared<FilterPlan>,
+}
+
+/// Names the cluster for the addresses that all of `services` have, which must not be empty.
+fn direct_cluster_name(services: &[&Service]) -> String {
+    let first = &services[0].name;
+    if services.len() == 1 {
+        return format!("direct_access:{first}");
+    }
+
+    let all = Vec::from_iter(services.iter().map(|service| &*service.name)).join(" ");
+    format!("direct_access:{first}|{}", digest(all.as_bytes()))
 }
 
 impl<'a> Sidecar<'a> {
@@ -135,13 +147,47 @@ impl<'a> Sidecar<'a> {
             direction == Direction::Outbound && (passthrough.is_ok() || !allowed.is_empty());
         let closed =
             if is_open { self.mesh.closed_ips_for(&self.proxy.key) } else { Arc::default() };
-        let mut unmatched = Unmatched { closed, vips: Vec::new(), allowed, others: passthrough };
+        let mut unmatched = Unmatched { closed, allowed, ..Unmatched::new(passthrough) };
+        if is_open || (direction == Direction::Outbound && !self.lists_destinations()) {
+            unmatched.pods = self.add_pods(address.0);
+        }
         if is_open && address.0.is_ipv4() {
             self.add_vip_rules(&mut unmatched);
         }
         let handler = Handler::Redirected(self.defer_inspection(address, unmatched));
         let listener = ListenerPlan::new(self.proxy, direction, address, handler);
         self.plan.listeners.push(self.world.cache().listeners.intern(&listener));
+    }
+
+    /// Returns whether the Dataplane limits the services that its application calls.
+    fn lists_destinations(&self) -> bool {
+        let settings = self.dataplane.networking.transparent();
+        settings
+            .is_some_and(|it| !it.reachable_services.is_empty() || it.reachable_backends.is_some())
+    }
+
+    /// Returns the pods in the address family of `listener` that get mTLS if they have no listener, and adds their
+    /// cluster. Their sidecars then decide about the call, which a passthrough would send in plaintext.
+    fn add_pods(&mut self, listener: IpAddr) -> PodsByPorts {
+        if !self.mesh.mtls.sends_tls {
+            return PodsByPorts::new();
+        }
+
+        let mut pods = self.world.pods_called_by(&self.mesh_name, self.dataplane);
+        for addresses in pods.values_mut() {
+            addresses.retain(|address| address.is_ipv4() == listener.is_ipv4());
+        }
+        pods.retain(|_, addresses| !addresses.is_empty());
+
+        let is_planned = self.plan.clusters.iter().any(|it| *it.name == *names::PODS_CLUSTER);
+        if !pods.is_empty() && !is_planned {
+            let cluster = ClusterPlan {
+                tls: self.direct_tls(Vec::new()),
+                ..ClusterPlan::original_destination(&names::PODS_CLUSTER.into())
+            };
+            self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
+        }
+        pods
     }
 
     /// Adds the host names of a service, with outbounds on port 80 and on the service's own ports.
@@ -203,16 +249,37 @@ impl<'a> Sidecar<'a> {
     fn add_server_outbounds(&mut self, name: &Arc<str>) {
         let Some(service) = self.mesh.service(name) else { return };
         for (external, server) in service.intercepted() {
-            // Calls within the host are never redirected. Those from other hosts are, and would reach this outbound.
+            // Calls within the host are never redirected.
             if let Ok(ip) = server.address.parse::<IpAddr>()
                 && !ip.is_loopback()
                 && !self.is_own_address(ip)
                 && self.bind((ip, server.port)).is_ok()
             {
                 let destination = Destination { service: name.clone(), tags: external.subset() };
-                self.add_outbound((ip, server.port), &destination);
+                let fallback = self.inbound_fallback(ip);
+                self.add_outbound_with_fallback((ip, server.port), &destination, fallback);
             }
         }
+    }
+
+    /// Returns what happens to the connections that other hosts make to `ip`, in case this host has that address too.
+    fn inbound_fallback(&self, ip: IpAddr) -> Option<InboundFallback> {
+        // Only an Envoy that checks handshakes is known to have the listener filter for this.
+        if self.proxy.revision < ListenerRevision::V2 || !self.proxy.enforcement.checks_handshake()
+        {
+            return None;
+        }
+
+        for listener in &self.plan.listeners {
+            let (listener_ip, redirect_port) = listener.address;
+            if let Handler::Redirected(unmatched) = &listener.handler
+                && listener.direction == Direction::Inbound
+                && listener_ip.is_ipv4() == ip.is_ipv4()
+            {
+                return Some(InboundFallback { redirect_port, cluster: unmatched.others.clone() });
+            }
+        }
+        None
     }
 
     /// Keeps the Kubernetes API server reachable without passthrough.
@@ -263,7 +330,7 @@ impl<'a> Sidecar<'a> {
             let bytes_each = if is_gateway { GATEWAY_LISTENER_BYTES } else { LISTENER_BYTES };
             if !self.memory_usage.charge_listeners(&account, addresses.collect(), bytes_each) {
                 let message = format!(
-                    "other namespaces cannot call {:?} at its pods' addresses, because {}",
+                    "other namespaces accept any identity at the addresses of the pods of {:?}, because {}",
                     service.name,
                     self.memory_usage.over_quota(&account)
                 );
@@ -287,16 +354,16 @@ impl<'a> Sidecar<'a> {
 
     /// Adds a listener for each instance of the services in this zone, which connects only to it.
     ///
-    /// Several proxies can claim one address, for example if a pod's status is stale. The network decides which of them
-    /// answers, so each is accepted there.
+    /// Several services can claim one address, even through different proxies if a pod's status is stale. Each is
+    /// accepted there, because the instance may be about to lose any of the others.
     fn add_direct_access(&mut self, services: &DirectServices<'_>) {
         let own_address = self.dataplane.networking.address.parse();
-        let mut claims = BTreeMap::<Address, BTreeMap<&Key, &Service>>::new();
+        let mut claims = BTreeMap::<Address, DirectServices<'_>>::new();
         for service in services.values() {
-            for ((proxy, _), instance) in &service.members.instances {
+            for instance in service.members.instances.values() {
                 let address = (instance.address, instance.port);
                 if own_address != Ok(instance.address) && self.is_virtual(address) {
-                    claims.entry(address).or_default().entry(proxy).or_insert(service);
+                    claims.entry(address).or_default().insert(&service.name, service);
                 }
             }
         }
@@ -309,11 +376,7 @@ impl<'a> Sidecar<'a> {
 
             let claimants = Vec::from_iter(claimants.into_values());
             let service = &claimants[0].name;
-            let name = if claimants.iter().all(|other| other.name == *service) {
-                format!("direct_access:{service}")
-            } else {
-                format!("direct_access:shared|{}", SocketAddr::from(address))
-            };
+            let name = direct_cluster_name(&claimants);
             let route =
                 routes.entry(name).or_insert_with_key(|name| self.direct_route(name, &claimants));
             let handler = self.add_direct_handler(address, route);
@@ -354,16 +417,21 @@ impl<'a> Sidecar<'a> {
         }
 
         let name = Arc::<str>::from(name);
-        let tls = self.mesh.mtls.sends_tls.then(|| UpstreamTls {
-            mesh: self.mesh_name.clone(),
-            services: Vec::from_iter(identities),
-            sni: None,
-            zone: None,
-            params: self.whole.settings.tls.clone(),
-        });
+        let tls = self.direct_tls(Vec::from_iter(identities));
         let cluster =
             ClusterPlan { tls, connect_timeout, ..ClusterPlan::original_destination(&name) };
         self.route_to_original_destination(&cluster)
+    }
+
+    /// Returns the mTLS settings for calling an instance of one of `services` at its own address.
+    fn direct_tls(&self, services: Vec<Arc<str>>) -> Option<UpstreamTls> {
+        self.mesh.mtls.sends_tls.then(|| UpstreamTls {
+            mesh: self.mesh_name.clone(),
+            services,
+            sni: None,
+            zone: None,
+            params: self.whole.settings.tls.clone(),
+        })
     }
 
     fn route_to_original_destination(&self, cluster: &ClusterPlan) -> DirectRoute {

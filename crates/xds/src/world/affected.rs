@@ -121,6 +121,7 @@ fn add_resource(key: &Key, before: &World, after: &World, affected: &mut Affecte
             }
         }
         Kind::ClusterService => after.add_cluster_service_users(key.name(), before, affected),
+        Kind::MeshedPods => after.add_pod_callers(key.name(), before, affected),
         Kind::Dataplane => {
             let lookup = |mesh: Option<&MeshWorld>| {
                 let mesh = mesh?;

@@ -23,6 +23,7 @@ mod members;
 mod mesh;
 mod owner;
 mod permissions;
+mod pods;
 mod refresh;
 mod scope;
 mod service;
@@ -37,7 +38,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use higuma_meter::Limits;
-use higuma_model::spec::{MtlsProgress, Vip, ZoneIngress, ZoneStatus};
+use higuma_model::spec::{MeshedPods, MtlsProgress, Vip, ZoneIngress, ZoneStatus};
 use higuma_model::{ClusterVersion, Delta, Key, Loopback, Quotas, Resource, Snapshot, vip};
 use imbl::{OrdMap, OrdSet};
 
@@ -55,6 +56,7 @@ pub(crate) use external::External;
 pub(crate) use hostnames::InterceptedName;
 pub(crate) use mesh::MeshWorld;
 pub(crate) use owner::ServiceOwner;
+pub(crate) use pods::PodsByPorts;
 pub(crate) use service::{Instance, MeshSettings, Service, ServiceFacts, includes};
 pub(crate) use sni_routes::{Demand, Fallback, SniRoute};
 pub(crate) use subset::{
@@ -111,6 +113,8 @@ pub struct World {
     generators: Generators,
     host_claims: OrdSet<HostClaim>,
     cluster_services: cluster::ClusterServices,
+    /// By namespace.
+    meshed_pods: OrdMap<Arc<str>, Arc<MeshedPods>>,
     /// Resolved addresses of the DNS names that proxies use instead of an IP address.
     hosts: Arc<Hosts>,
     /// The DNS names that each proxy uses.
@@ -186,6 +190,7 @@ impl World {
             host_claims: OrdSet::new(),
             public_names: OrdSet::new(),
             cluster_services: Default::default(),
+            meshed_pods: OrdMap::new(),
             hosts: Arc::default(),
             host_refs: OrdSet::new(),
             problems: OrdMap::new(),

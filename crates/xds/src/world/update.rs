@@ -147,6 +147,13 @@ impl World {
                 self.set_cluster_service(key, spec.clone().ok().flatten(), stale);
                 spec.map(drop)
             }
+            Kind::MeshedPods => {
+                self.meshed_pods.remove(key.name());
+                if let Some(resource) = resource {
+                    self.meshed_pods.insert(key.name().into(), Arc::new(decode(resource)?));
+                }
+                Ok(())
+            }
             Kind::ZoneStatus => {
                 let status = resource.map(|resource| decode(resource)).transpose();
                 let usable = status.clone().ok().flatten();

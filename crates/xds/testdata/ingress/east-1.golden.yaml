@@ -10,7 +10,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -50,7 +50,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -90,7 +90,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -130,7 +130,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -170,7 +170,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -210,7 +210,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -250,7 +250,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -290,7 +290,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -330,7 +330,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -370,7 +370,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -410,7 +410,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -450,7 +450,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -490,7 +490,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}

@@ -16,7 +16,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -56,7 +56,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -96,7 +96,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -136,7 +136,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -176,7 +176,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -216,7 +216,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}

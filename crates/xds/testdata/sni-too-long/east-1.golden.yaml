@@ -12,7 +12,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -52,7 +52,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -92,7 +92,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -133,7 +133,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -174,7 +174,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -215,7 +215,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -256,7 +256,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -296,7 +296,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -336,7 +336,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -376,7 +376,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -416,7 +416,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}

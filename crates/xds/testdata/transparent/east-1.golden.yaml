@@ -12,7 +12,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -52,7 +52,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -92,7 +92,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -132,7 +132,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -172,7 +172,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -212,7 +212,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -252,7 +252,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}
@@ -292,7 +292,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 2s
+    connectTimeout: 0.750s
     edsClusterConfig:
       edsConfig:
         ads: {}

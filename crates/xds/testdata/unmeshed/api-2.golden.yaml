@@ -112,6 +112,52 @@ clusters:
         keepaliveInterval: 30
         keepaliveProbes: 4
         keepaliveTime: 300
+  "direct_access:|pods":
+    altStatName: direct_access__pods
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    connectTimeout: 127s
+    lbPolicy: CLUSTER_PROVIDED
+    name: direct_access:|pods
+    transportSocket:
+      name: envoy.transport_sockets.tls
+      typedConfig:
+        "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext
+        commonTlsContext:
+          alpnProtocols:
+          - kuma
+          combinedValidationContext:
+            defaultValidationContext:
+              matchTypedSubjectAltNames:
+              - matcher:
+                  prefix: spiffe://default/
+                sanType: URI
+            validationContextSdsSecretConfig:
+              name: mesh_ca:secret:default
+              sdsConfig:
+                ads: {}
+                resourceApiVersion: V3
+          tlsCertificateSdsSecretConfigs:
+          - name: identity_cert:secret:default
+            sdsConfig:
+              ads: {}
+              resourceApiVersion: V3
+        maxSessionKeys: 0
+    type: ORIGINAL_DST
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 30
+        keepaliveProbes: 11
+        keepaliveTime: 30
   left_other_svc_80:
     circuitBreakers:
       thresholds:
@@ -489,6 +535,49 @@ listeners:
                 typedConfig:
                   "@type": >-
                     type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.DestinationIPInput
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: direct_access:|pods
+          predicate:
+            andMatcher:
+              predicate:
+              - singlePredicate:
+                  customMatch:
+                    name: envoy.matching.matchers.ip
+                    typedConfig:
+                      "@type": type.googleapis.com/envoy.extensions.matching.input_matchers.ip.v3.Ip
+                      cidrRanges:
+                      - addressPrefix: "10.0.0.5"
+                        prefixLen: 32
+                      - addressPrefix: "10.0.0.6"
+                        prefixLen: 32
+                      statPrefix: passthrough
+                  input:
+                    name: input
+                    typedConfig:
+                      "@type": >-
+                        type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.DestinationIPInput
+              - orMatcher:
+                  predicate:
+                  - singlePredicate:
+                      input:
+                        name: input
+                        typedConfig:
+                          "@type": >-
+                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.DestinationPortInput
+                      valueMatch:
+                        exact: "5432"
+                  - singlePredicate:
+                      input:
+                        name: input
+                        typedConfig:
+                          "@type": >-
+                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.DestinationPortInput
+                      valueMatch:
+                        exact: "8080"
       onNoMatch:
         action:
           name: chain
@@ -530,6 +619,15 @@ listeners:
           maxConnectAttempts: 1
           statPrefix: no-backend_
       name: NotReachable
+    - filters:
+      - name: envoy.filters.network.tcp_proxy
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+          cluster: direct_access:|pods
+          idleTimeout: 0s
+          maxConnectAttempts: 1
+          statPrefix: direct_access__pods
+      name: direct_access:|pods
     name: outbound:127.0.0.1:15001
     trafficDirection: OUTBOUND
     useOriginalDst: true

@@ -1,5 +1,6 @@
 # `api` has a ready pod, a starting one and unmeshed ones, of which one has the starting pod's address. `left` has left
 # the mesh, and `plain` was never in it. No permission allows any call, and `api-2` has no passthrough.
+# Of the pods, only those of a headless Service in this mesh are called at their own addresses.
 type: Mesh
 name: default
 mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}
@@ -50,3 +51,10 @@ type: ClusterService
 name: kubernetes.default
 addresses: [10.96.0.1]
 ports: [{port: 443, service: kubernetes_default_svc_443, unmeshed: {}}]
+---
+type: MeshedPods
+name: shop
+groups:
+- {mesh: default, isHeadless: true, ports: [5432, 8080], addresses: [10.0.0.5, 10.0.0.6]}
+- {mesh: default, ports: [8080], addresses: [10.0.0.1, 10.0.0.2]}
+- {mesh: other, isHeadless: true, ports: [8080], addresses: [10.0.0.7]}

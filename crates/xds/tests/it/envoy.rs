@@ -72,8 +72,11 @@ pub(crate) fn bootstrap(golden: &Json, secrets: Vec<Json>) -> Json {
     });
     let values = |map: Map<String, Json>| map.into_iter().map(|(_, value)| value);
     let ads = json!({"name": "ads", "type": "STATIC", "connectTimeout": "1s"});
-    let clusters: Vec<Json> =
+    let mut clusters: Vec<Json> =
         values(part("clusters")).chain(endpoints).chain(std::iter::once(ads)).collect();
+    for cluster in clusters.iter_mut().filter(|cluster| cluster["type"] == "ORIGINAL_DST") {
+        use_static_secrets(cluster);
+    }
     let listeners: Vec<Json> = values(part("listeners")).chain(routes).chain(filters).collect();
     json!({
         "node": {"id": "default.test", "cluster": "test"},
@@ -88,6 +91,24 @@ pub(crate) fn bootstrap(golden: &Json, secrets: Vec<Json>) -> Json {
             "grpcServices": [{"envoyGrpc": {"clusterName": "ads"}}]}},
         "staticResources": {"clusters": clusters, "listeners": listeners, "secrets": secrets},
     })
+}
+
+/// A static cluster that needs no endpoints starts before ADS exists, so requesting a secret would crash Envoy.
+fn use_static_secrets(value: &mut Json) {
+    match value {
+        Json::Object(fields) => {
+            fields.remove("sdsConfig");
+            for field in fields.values_mut() {
+                use_static_secrets(field);
+            }
+        }
+        Json::Array(items) => {
+            for item in items {
+                use_static_secrets(item);
+            }
+        }
+        _ => {}
+    }
 }
 
 fn golden(case: &Case, name: &str) -> Json {

@@ -464,7 +464,7 @@
   call: http web.$DOMAIN:8080/client | cut -d . -f 1
   expect: '10'
   difference:
-    description: The application sees its clients as `127.0.0.6`. So a limit for each client applies to all together, and to its probes.
+    description: The application sees its clients as `127.0.0.6`. So a limit for each client applies to all together, and to a pod's probes.
     output: '127'
     remedy: >-
       Exclude a port that needs the address, with `--exclude-inbound-ports` or the annotation

@@ -1,7 +1,7 @@
 //! Services that join the mesh, leave it, or stay partly outside it.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use higuma_e2e::kubernetes::{Cluster, MESH, service};
 use higuma_e2e::*;
@@ -85,6 +85,13 @@ impl<'a> Namespace<'a> {
 
     async fn kubectl(&self, arguments: &str) -> Result<String> {
         self.cluster.run(&format!("kubectl -n {} {arguments}", self.name)).await
+    }
+
+    /// Applies an object that has no condition to wait for.
+    async fn apply(&self, object: &Value) -> Result<()> {
+        let command = format!("kubectl -n {} apply -f -", self.name);
+        self.cluster.sh(&command).stdin(&object.to_string()).ok().await?;
+        Ok(())
     }
 
     async fn cluster_ip(&self, service: &str) -> Result<IpAddr> {
@@ -277,6 +284,7 @@ async fn check_mixed_service(namespace: &Namespace<'_>, clients: &Clients) -> Re
     let pod_ip = namespace.kubectl("get pods -l app=new -o jsonpath={..status.podIP}").await?;
     let pod = clients.gateway.endpoint((pod_ip.parse::<IpAddr>()?, 8080));
     wait_for_responders(&pod, &[MESHED]).await?;
+    check_pod_address(namespace, clients, pod.address).await?;
 
     check_passthrough(namespace, &endpoint).await?;
     check_service_fields(namespace, &endpoint).await?;
@@ -288,6 +296,38 @@ async fn check_mixed_service(namespace: &Namespace<'_>, clients: &Clients) -> Re
     let response = connection.get("/").await?.ok()?;
     ensure!(!response.headers.contains_key("connection"), "draining: {response:?}");
     namespace.delete().await
+}
+
+/// Calls a pod that would accept plaintext, in the cases in which its callers have no listener for its address.
+async fn check_pod_address(
+    namespace: &Namespace<'_>,
+    clients: &Clients,
+    address: SocketAddr,
+) -> Result<()> {
+    let cluster = namespace.cluster;
+    let name = &namespace.name;
+    let permissive = json!({"rules": [{"default": {"mode": "Permissive"}}]});
+    apply(cluster, name, "MeshTLS", permissive).await?;
+
+    let mut without_ports = service("new");
+    without_ports["spec"] = json!({"clusterIP": "None", "selector": {"app": "new"}});
+    namespace.apply(&without_ports).await?;
+    wait_for_responders(&clients.meshed.endpoint(address), &[MESHED]).await?;
+
+    let set_permission = async |action: &str| {
+        let rule = json!({"targetRef": {"kind": "Mesh"}, "default": {"action": action}});
+        apply(cluster, name, "MeshTrafficPermission", json!({"from": [rule]})).await
+    };
+    set_permission("Deny").await?;
+    wait_for_responders(&clients.unmeshed.endpoint(address), &["new-pod in plaintext"]).await?;
+    for client in [&clients.meshed, &clients.gateway] {
+        let response = client.endpoint(address).get("/").await.and_then(Response::ok);
+        ensure!(response.is_err(), "a denied client got {response:?}");
+    }
+
+    namespace.kubectl("delete service/new meshtls/test").await?;
+    set_permission("Allow").await?;
+    Ok(())
 }
 
 /// Switches a TCP Service to other meshed pods, and then to another of their ports.
@@ -338,10 +378,6 @@ async fn check_edited_service(namespace: &Namespace<'_>, clients: &Clients) -> R
 
 /// Switches a Service without a selector between the pods `blue` and `green`, as a database's operator does.
 async fn check_own_endpoints(namespace: &Namespace<'_>, clients: &Clients) -> Result<()> {
-    let apply = async |object: Value| {
-        let command = format!("kubectl -n {} apply -f -", namespace.name);
-        namespace.cluster.sh(&command).stdin(&object.to_string()).ok().await
-    };
     let switch_to = async |app: &str| {
         let get = format!("get pods -l app={app} -o jsonpath={{..podIP}}");
         let address = namespace.kubectl(&get).await?;
@@ -353,12 +389,12 @@ async fn check_own_endpoints(namespace: &Namespace<'_>, clients: &Clients) -> Re
             "ports": [{"name": "", "port": 8080}],
             "endpoints": [{"addresses": [address.trim()]}],
         });
-        apply(slice).await
+        namespace.apply(&slice).await
     };
 
     let mut leader = service("leader");
     leader["spec"] = json!({"ports": [{"port": TCP_PORT}]});
-    apply(leader).await?;
+    namespace.apply(&leader).await?;
     switch_to("blue").await?;
 
     let endpoint = clients.meshed.endpoint((namespace.cluster_ip("leader").await?, TCP_PORT));

@@ -174,7 +174,13 @@ async fn external_server_gets_calls_until_its_proxy_has_joined() -> Result<()> {
     lab.cli("wait --timeout 100s").ok().await?;
     curl(&lab, "web", "api.mesh").args(["--fail"]).ok().await?;
 
-    lab.cli_on("api", &format!("{INSTALL} --wait")).ok().await?;
+    // An instance that has never been healthy takes over nothing.
+    lab.stop("api-app").await?;
+    let installed = lab.cli_on("api", &format!("{INSTALL} --wait")).ok().await?;
+    ensure!(installed.stderr.contains("finds its application unhealthy"), "{installed}");
+    ensure!(is_starting().await?, "api has joined without its application");
+
+    lab.start("api-app").await?;
     wait_eq("api is starting", false, &is_starting).await?;
     eventually("web calls api with mTLS", || async {
         curl(&lab, "web", "api.mesh").args(["--fail"]).ok().await?;

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::{CURL_RESOLVE_FAILED, assert_refused, instance, resolve};
-use crate::support::{ExecExt as _, assert_omits, wait_eq};
+use crate::support::{ExecExt as _, wait_eq};
 
 fn permission(service: &str, clients: &[&str]) -> String {
     let target = |name: &str| json!({"kind": "MeshService", "name": name});
@@ -129,17 +129,7 @@ async fn other_connections_pass_through_or_are_refused() -> Result<()> {
     }
     lab.wait_for_log("api-dp", "9090 was refused: mTLS is strict").await?;
     check_permissive_policy(&lab).await?;
-
-    // An outbound at the host's own address would also get the connections of other hosts.
-    let networking = json!({"address": format!("{api}:9090")});
-    let tags = json!({"kuma.io/service": "admin"});
-    let service =
-        json!({"type": "ExternalService", "name": "admin", "networking": networking, "tags": tags});
-    lab.apply(&service.to_string()).await?;
-    assert_refused(&lab, "solo", &format!("{api}:9090")).await?;
-    let listeners = lab.envoy_admin("api")?.get("/listeners").await?.body;
-    assert_omits(&listeners, &format!("{api}:9090"));
-    lab.cli("delete externalservice admin --yes --wait").ok().await?;
+    check_external_service_on_host(&lab).await?;
 
     lab.apply(&format!(
         "{MTLS_MESH}    mode: PERMISSIVE\nnetworking: {{outbound: {{passthrough: false}}}}"
@@ -163,6 +153,36 @@ async fn other_connections_pass_through_or_are_refused() -> Result<()> {
     check_unnumbered_interface(&lab).await?;
     check_bypassed_inbound(&lab).await?;
     lab.finish()
+}
+
+/// Points an ExternalService that `api` may call at its undeclared port. Other hosts must not reach that outbound.
+async fn check_external_service_on_host(lab: &Lab) -> Result<()> {
+    const FURTHER_ADDRESS: &str = "10.77.1.201";
+
+    let own = lab.address("api")?.to_string();
+    let add_address = format!("addr add {FURTHER_ADDRESS}/16 dev eth0");
+    lab.network("api")?.configure("ip -batch -", &add_address)?;
+    lab.apply(&permission("admin", &["api"])).await?;
+
+    for (host, has_outbound) in [(&*own, false), (FURTHER_ADDRESS, true)] {
+        let address = format!("{host}:9090");
+        let networking = json!({"address": address});
+        let tags = json!({"kuma.io/service": "admin"});
+        let service = json!({"type": "ExternalService", "name": "admin", "networking": networking, "tags": tags});
+        lab.apply(&service.to_string()).await?;
+
+        let listeners = lab.envoy_admin("api")?.get("/listeners").await?.body;
+        assert_eq!(listeners.contains(&address), has_outbound, "{listeners}");
+        assert_refused(lab, "solo", &address).await?;
+    }
+
+    let spec = json!({"rules": [{"default": {"mode": "Permissive"}}]});
+    lab.apply(&json!({"type": "MeshTLS", "name": "plaintext", "spec": spec}).to_string()).await?;
+    assert_eq!(instance(lab, "solo", &format!("{FURTHER_ADDRESS}:9090")).await?, "admin");
+
+    lab.cli("delete meshtls plaintext --yes --wait").ok().await?;
+    lab.cli("delete externalservice admin --yes --wait").ok().await?;
+    Ok(())
 }
 
 /// A permissive MeshTLS opens the undeclared ports of `api` only if it is not limited to one inbound.

@@ -1,0 +1,131 @@
+//! The MeshedPods of a namespace (ADR 0118). Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use higuma_model::spec::{Dataplane, Inbound, MeshedPods, PodGroup};
+use higuma_model::{Key, Kind, Snapshot};
+
+use crate::cluster::Cluster;
+use crate::dataplane::{POD_UID_LABEL, REDIRECT_PORTS};
+use crate::objects::Pod;
+
+/// The pods of one namespace. Each takes about 100 bytes in its clients.
+const MAX_ADDRESSES: usize = 8192;
+/// The ports of all groups of one namespace. Each takes about 500 bytes in its clients.
+const MAX_PORTS: usize = 1024;
+
+/// A pod with a sidecar, and what its Services say about it.
+struct Endpoint<'a> {
+    pod: &'a Pod,
+    is_headless: bool,
+    ports: BTreeSet<u16>,
+}
+
+/// What the pods of a group have in common. Headless ones sort first, so that the limits apply to the others first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GroupKey<'a> {
+    has_only_cluster_ips: bool,
+    mesh: &'a str,
+    ports: BTreeSet<u16>,
+}
+
+/// Returns the pods of a namespace that serve a Service through their sidecars.
+pub(crate) fn meshed_pods(cluster: &Cluster, snapshot: &Snapshot, namespace: &str) -> MeshedPods {
+    let mut groups = BTreeMap::<GroupKey<'_>, Vec<IpAddr>>::new();
+    for (name, Endpoint { pod, is_headless, mut ports }) in endpoints(cluster, namespace) {
+        let Some(address) = pod.addresses.first() else { continue };
+
+        let excluded = pod.excluded_ports();
+        ports.retain(|port| !excluded.iter().any(|range| range.contains(port)));
+        ports.retain(|port| !REDIRECT_PORTS.contains(port));
+
+        // Until a running proxy listens on a new port, it would pass TLS through to the application.
+        let key = Key::new(Kind::Dataplane, pod.mesh(), &format!("{name}.{namespace}"));
+        if let Some(listening) = listening_ports(snapshot, &key, pod) {
+            ports.retain(|port| listening.contains(port));
+        }
+
+        if !ports.is_empty() {
+            let key = GroupKey { has_only_cluster_ips: !is_headless, mesh: pod.mesh(), ports };
+            groups.entry(key).or_default().push(*address);
+        }
+    }
+    within_limits(groups)
+}
+
+/// Returns the pods with sidecars that the namespace's EndpointSlices list, ready or not, by name.
+fn endpoints<'a>(cluster: &'a Cluster, namespace: &'a str) -> BTreeMap<&'a str, Endpoint<'a>> {
+    let mut pods = BTreeMap::new();
+    let mut names_by_address = BTreeMap::new();
+    for (name, pod) in cluster.pods.find(namespace, String::new()) {
+        if pod.has_proxy && !pod.is_gateway() && !pod.uses_host_network && !pod.is_zone_proxy() {
+            pods.insert(&**name, pod);
+            names_by_address.extend(pod.addresses.iter().map(|address| (address, &**name)));
+        }
+    }
+
+    let mut endpoints = BTreeMap::new();
+    if pods.is_empty() {
+        return endpoints;
+    }
+
+    for (service_name, service) in cluster.services.find(namespace, String::new()) {
+        for slice in cluster.slices_of(namespace, service_name) {
+            let by_name = slice.pods.keys().map(|name| &**name);
+            let by_address = slice.addresses.keys().filter_map(|it| names_by_address.get(it));
+            let ports = service.ports.iter().filter_map(|port| slice.ports.get(&port.name));
+            let ports = Vec::from_iter(ports.take(MAX_PORTS).copied());
+
+            for name in by_name.chain(by_address.copied()) {
+                let Some(pod) = pods.get(name).copied() else { continue };
+                if !service.selector.is_empty() && !service.selects(pod) {
+                    continue;
+                }
+
+                let new = || Endpoint { pod, is_headless: false, ports: BTreeSet::new() };
+                let endpoint = endpoints.entry(name).or_insert_with(new);
+                endpoint.is_headless |= service.addresses.is_empty();
+                if endpoint.ports.len() < Inbound::MAX_PER_PROXY {
+                    endpoint.ports.extend(&ports);
+                }
+            }
+        }
+    }
+    endpoints
+}
+
+/// Returns the ports that the stored Dataplane of a pod serves, if there is one.
+fn listening_ports(snapshot: &Snapshot, key: &Key, pod: &Pod) -> Option<BTreeSet<u16>> {
+    let stored = snapshot.get(key)?;
+    if stored.labels.get(POD_UID_LABEL) != Some(&pod.uid) {
+        return None;
+    }
+
+    let dataplane = stored.decode::<Dataplane>().ok()?;
+    let used = dataplane.networking.inbound.iter().filter(|inbound| !inbound.is_unused());
+    Some(used.map(|inbound| inbound.port).collect())
+}
+
+fn within_limits(groups: BTreeMap<GroupKey<'_>, Vec<IpAddr>>) -> MeshedPods {
+    let mut pods = MeshedPods::default();
+    let mut free_addresses = MAX_ADDRESSES;
+    let mut free_ports = MAX_PORTS;
+    for (key, mut addresses) in groups {
+        if key.ports.len() > free_ports || free_addresses == 0 {
+            continue;
+        }
+
+        addresses.sort_unstable();
+        addresses.truncate(free_addresses);
+        free_addresses -= addresses.len();
+        free_ports -= key.ports.len();
+        pods.groups.push(PodGroup {
+            mesh: key.mesh.to_owned(),
+            is_headless: !key.has_only_cluster_ips,
+            ports: key.ports,
+            addresses,
+        });
+    }
+    pods
+}

@@ -1,0 +1,32 @@
+//! MeshedPods: the addresses at which the pods of one Kubernetes namespace accept mTLS. Its name is the namespace's.
+//!
+//! Unlike a Dataplane, an entry lasts as long as its pod, whether or not the sidecar is connected to the zone.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Kind, KindSpec};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MeshedPods {
+    pub groups: Vec<PodGroup>,
+}
+
+/// Pods with sidecars that are endpoints of Services, and have the same ports.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PodGroup {
+    pub mesh: String,
+    /// Whether a headless Service lists them, so that any client may call their addresses.
+    pub is_headless: bool,
+    /// The ports of their inbounds. Never empty.
+    pub ports: BTreeSet<u16>,
+    pub addresses: Vec<IpAddr>,
+}
+
+impl KindSpec for MeshedPods {
+    const KIND: Kind = Kind::MeshedPods;
+}
