@@ -1,7 +1,9 @@
 //! The DNS proxy of an agent. It answers the names in its table, and relays all other queries and
 //! their responses byte for byte.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+mod history;
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use crate::reply::{self, Reply};
 use crate::server::{lookup, validate};
 use crate::tcp::{self, CloseReason};
 use crate::{MAX_FORWARDS, NameTable, Sockets};
+use history::{Expansion, Searches, Silence, SilentServers};
 
 const HEADER_BYTES: usize = 12;
 const ID_BYTES: usize = 2;
@@ -31,6 +34,8 @@ const MAX_CACHE_BYTES: usize = 2 << 20;
 const MAX_DATAGRAM_BYTES: usize = 8 << 10;
 /// How long a server has before the next one is asked too, at most.
 const MAX_HEAD_START: Duration = Duration::from_secs(2);
+/// The same for a server that has not responded since it was last too slow.
+const SILENT_HEAD_START: Duration = Duration::from_millis(200);
 /// That of glibc.
 const DEFAULT_CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for each server. It outlasts glibc's two attempts, because a client repeats a query
@@ -60,21 +65,15 @@ impl Resolver {
         self.timeout.unwrap_or(DEFAULT_CLIENT_TIMEOUT).min(SERVER_TIMEOUT) * 4 / 5
     }
 
-    /// Returns whether `name` is a mesh name followed by a search domain. A server with a wildcard
-    /// record would otherwise divert calls to that service.
-    fn is_expanded(&self, name: &str, names: &NameTable) -> bool {
-        let name = name.trim_end_matches('.').to_ascii_lowercase();
-        for domain in &self.search {
+    /// Splits a name that consists of a mesh name and a search domain.
+    fn expansion<'a>(&self, name: &'a str) -> Option<Expansion<'a>> {
+        for (position, domain) in self.search.iter().enumerate() {
             let relative = name.strip_suffix(&**domain).and_then(|rest| rest.strip_suffix('.'));
-            let Some(relative) = relative else { continue };
-
-            // On Kubernetes, it may also be a Service in the namespace `mesh`.
-            let is_service = domain.starts_with("svc.") && names.address(relative).is_none();
-            if relative.contains('.') && is_mesh_name(relative) && !is_service {
-                return true;
+            if let Some(mesh_name) = relative.filter(|it| it.contains('.') && is_mesh_name(it)) {
+                return Some(Expansion { mesh_name, position: Some(position) });
             }
         }
-        false
+        None
     }
 }
 
@@ -110,11 +109,12 @@ impl Forwards {
 
 /// Answers and forwards the queries of one host.
 pub struct DnsProxy {
-    pub names: watch::Receiver<Arc<NameTable>>,
-    pub resolver: watch::Receiver<Arc<Resolver>>,
-    pub counts: QueryCounts,
-    /// Called with each mesh name that the table lacks.
-    pub on_unknown: Box<dyn Fn(&str) + Send + Sync>,
+    names: watch::Receiver<Arc<NameTable>>,
+    resolver: watch::Receiver<Arc<Resolver>>,
+    counts: QueryCounts,
+    on_unknown: Box<dyn Fn(&str) + Send + Sync>,
+    searches: Searches,
+    silent: SilentServers,
 }
 
 #[derive(Clone, Copy)]
@@ -153,6 +153,23 @@ impl Cache {
 }
 
 impl DnsProxy {
+    /// Creates a proxy that calls `on_unknown` with each mesh name that the table lacks.
+    pub fn new(
+        names: watch::Receiver<Arc<NameTable>>,
+        resolver: watch::Receiver<Arc<Resolver>>,
+        counts: QueryCounts,
+        on_unknown: impl Fn(&str) + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            names,
+            resolver,
+            counts,
+            on_unknown: Box::new(on_unknown),
+            searches: Searches::default(),
+            silent: SilentServers::default(),
+        }
+    }
+
     /// Serves both sockets until the future is dropped.
     pub async fn serve(self: Arc<Self>, sockets: Sockets) -> Infallible {
         tokio::select! {
@@ -206,18 +223,35 @@ impl DnsProxy {
         let request = Message::from_vec(query).ok()?;
         let [question] = &request.queries[..] else { return None };
         let answer = lookup(&self.names.borrow(), question);
-        let name = || question.name().to_ascii();
+        let name = || question.name().to_ascii().trim_end_matches('.').to_ascii_lowercase();
         if answer == Answer::NoSuchName {
-            (self.on_unknown)(name().trim_end_matches('.'));
+            let name = name();
+            (self.on_unknown)(&name);
+            self.searches.record(Expansion { mesh_name: &name, position: None });
         }
-        let is_expanded = answer == Answer::Forward
-            && self.resolver.borrow().is_expanded(&name(), &self.names.borrow());
+        let is_expanded = answer == Answer::Forward && self.is_expanded(&name());
         let mut reply =
             Reply::local(if is_expanded { Answer::NoSuchName } else { answer }, question)?;
         if let Err(code) = validate(&request.metadata, request.edns.as_ref(), Some(question)) {
             reply = Reply::failure(QueryResult::Refused, code);
         }
         Some((reply.result, self.encode(request, reply)))
+    }
+
+    /// Returns whether a client has made `name` by appending a search domain to a mesh name. A server with a wildcard
+    /// record would otherwise divert the calls to that service.
+    fn is_expanded(&self, name: &str) -> bool {
+        let resolver = self.resolver.borrow().clone();
+        let Some(expansion) = resolver.expansion(name) else { return false };
+        if self.names.borrow().address(expansion.mesh_name).is_some() {
+            return true;
+        }
+
+        // On Kubernetes, it may also be a Service in the namespace `mesh`.
+        let is_service = name[expansion.mesh_name.len()..].starts_with(".svc.");
+        let continues_search = self.searches.continues(expansion);
+        self.searches.record(expansion);
+        continues_search && !is_service
     }
 
     /// A local response has one record, so it always fits a datagram.
@@ -246,15 +280,20 @@ impl DnsProxy {
         let deadline = Instant::now() + resolver.response_timeout();
         let mut servers = resolver.servers.iter().enumerate();
         let mut exchanges = FuturesUnordered::new();
-        let mut pending = BTreeSet::new();
+        let mut pending = BTreeMap::new();
         let mut last = None;
         loop {
+            let mut head_start = resolver.head_start();
             if let Some((position, server)) = servers.next() {
-                pending.insert(position);
-                exchanges.push(exchange(*server, query, transport).map(move |it| (position, it)));
+                if self.silent.get(server).is_some() {
+                    head_start = head_start.min(SILENT_HEAD_START);
+                }
+                pending.insert(position, *server);
+                exchanges.push(self.ask(*server, query, transport).map(move |it| (position, it)));
             }
 
-            let Ok(finished) = timeout(resolver.head_start(), exchanges.next()).await else {
+            let Ok(finished) = timeout(head_start, exchanges.next()).await else {
+                self.silent.record(pending.values(), Silence::Slow);
                 continue;
             };
             let Some((position, response)) = finished else { break };
@@ -263,12 +302,20 @@ impl DnsProxy {
 
             let code = response_code(&response);
             last = Some(response);
-            if code == ResponseCode::NXDomain && pending.first().is_some_and(|it| *it < position) {
-                while let Ok(Some((_, other))) = timeout_at(deadline, exchanges.next()).await {
-                    if other.as_deref().map(response_code) == Some(ResponseCode::NoError) {
-                        last = other;
-                        break;
+            let earlier = Vec::from_iter(pending.range(..position).map(|(_, server)| *server));
+            let may_respond = earlier.iter().any(|it| self.silent.get(it) != Some(Silence::Down));
+            if code == ResponseCode::NXDomain && may_respond {
+                let found = async {
+                    while let Some((_, other)) = exchanges.next().await {
+                        if other.as_deref().map(response_code) == Some(ResponseCode::NoError) {
+                            return other;
+                        }
                     }
+                    None
+                };
+                match timeout_at(deadline, found).await {
+                    Ok(found) => last = found.or(last),
+                    Err(_) => self.silent.record(&earlier, Silence::Down),
                 }
             }
             if !matches!(code, ResponseCode::ServFail | ResponseCode::Refused) {
@@ -277,6 +324,12 @@ impl DnsProxy {
         }
         last.inspect(|_| self.counts.count(QueryResult::Forwarded))
             .unwrap_or_else(|| self.fail(query))
+    }
+
+    async fn ask(&self, server: SocketAddr, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        let response = exchange(server, query, transport).await?;
+        self.silent.clear(&server);
+        Some(response)
     }
 }
 
@@ -347,107 +400,127 @@ async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> std::io::Result<Vec<u
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_known_mesh_names_hide_the_namespace_mesh() {
-        let search = vec!["svc.cluster.local".to_owned(), "wild.test".to_owned()];
-        let resolver = Resolver { search, ..Resolver::default() };
-        let known = [("api.mesh", Ipv4Addr::new(240, 0, 0, 2))];
-        let names = NameTable::from_addresses(known.into_iter());
+    const QUERY: [u8; HEADER_BYTES] = [0; HEADER_BYTES];
 
-        assert!(resolver.is_expanded("api.mesh.svc.cluster.local.", &names));
-        assert!(resolver.is_expanded("web.mesh.wild.test.", &names));
-        assert!(!resolver.is_expanded("web.mesh.svc.cluster.local.", &names));
+    fn response(code: ResponseCode) -> [u8; HEADER_BYTES] {
+        let mut response = QUERY;
+        response[2] = 0x80;
+        response[3] = code.low();
+        response
+    }
+
+    async fn socket() -> UdpSocket {
+        UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap()
+    }
+
+    fn proxy(resolver: Resolver) -> DnsProxy {
+        let known = [("api.mesh", Ipv4Addr::new(240, 0, 0, 2))];
+        let names = watch::channel(Arc::new(NameTable::from_addresses(known.into_iter()))).1;
+        DnsProxy::new(names, watch::channel(Arc::new(resolver)).1, QueryCounts::default(), |_| {})
+    }
+
+    /// A proxy with two servers.
+    struct Fixture {
+        proxy: DnsProxy,
+        first: UdpSocket,
+        second: UdpSocket,
+    }
+
+    impl Fixture {
+        async fn new(client_timeout: Duration) -> Self {
+            let first = socket().await;
+            let second = socket().await;
+            let servers = vec![first.local_addr().unwrap(), second.local_addr().unwrap()];
+            let resolver = Resolver { servers, search: Vec::new(), timeout: Some(client_timeout) };
+            Self { proxy: proxy(resolver), first, second }
+        }
+    }
+
+    /// Waits for a query, and returns its sender.
+    async fn receive(server: &UdpSocket) -> SocketAddr {
+        server.recv_from(&mut [0; HEADER_BYTES]).await.unwrap().1
+    }
+
+    async fn respond(server: &UdpSocket, code: ResponseCode) {
+        let client = receive(server).await;
+        server.send_to(&response(code), client).await.unwrap();
+    }
+
+    #[test]
+    fn unknown_name_is_hidden_only_during_a_search() {
+        let search =
+            ["shop.svc.cluster.local", "svc.cluster.local", "corp.test"].map(str::to_owned);
+        let proxy = proxy(Resolver { search: search.into(), ..Resolver::default() });
+
+        assert!(proxy.is_expanded("api.mesh.svc.cluster.local"));
+        for _ in 0..2 {
+            assert!(!proxy.is_expanded("web.mesh.corp.test"));
+        }
+
+        assert!(!proxy.is_expanded("web.mesh.shop.svc.cluster.local"));
+        assert!(!proxy.is_expanded("web.mesh.svc.cluster.local"), "the namespace mesh");
+        assert!(proxy.is_expanded("web.mesh.corp.test"));
     }
 
     #[tokio::test]
     async fn unanswered_queries_do_not_displace_a_new_one() {
-        let server = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let resolver =
-            Resolver { servers: vec![server.local_addr().unwrap()], ..Resolver::default() };
-        let proxy = Arc::new(DnsProxy {
-            names: watch::channel(Arc::default()).1,
-            resolver: watch::channel(Arc::new(resolver)).1,
-            counts: QueryCounts::default(),
-            on_unknown: Box::new(|_| {}),
-        });
-        let socket = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap());
-        let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        client.connect(socket.local_addr().unwrap()).await.unwrap();
+        let server = socket().await;
+        let servers = vec![server.local_addr().unwrap()];
+        let proxy = Arc::new(proxy(Resolver { servers, ..Resolver::default() }));
+        let listener = Arc::new(socket().await);
+        let client = socket().await;
+        client.connect(listener.local_addr().unwrap()).await.unwrap();
 
         let forward_all = async {
             for _ in 0..=MAX_FORWARDS {
-                client.send(&[0; HEADER_BYTES]).await.unwrap();
-                server.recv_from(&mut [0; HEADER_BYTES]).await.unwrap();
+                client.send(&QUERY).await.unwrap();
+                receive(&server).await;
             }
         };
         tokio::select! {
-            never = proxy.serve_udp(socket) => match never {},
+            never = proxy.serve_udp(listener) => match never {},
             result = timeout(Duration::from_secs(60), forward_all) => result.unwrap(),
         }
     }
 
     #[tokio::test]
     async fn slow_server_may_know_a_name_that_the_next_does_not() {
-        let first = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let second = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let resolver = Resolver {
-            servers: vec![first.local_addr().unwrap(), second.local_addr().unwrap()],
-            search: Vec::new(),
-            timeout: Some(SERVER_TIMEOUT),
-        };
-        let proxy = DnsProxy {
-            names: watch::channel(Arc::default()).1,
-            resolver: watch::channel(Arc::new(resolver)).1,
-            counts: QueryCounts::default(),
-            on_unknown: Box::new(|_| {}),
-        };
-        let query = [0; HEADER_BYTES];
-        let mut found = query;
-        found[2] = 0x80;
-        let mut not_found = found;
-        not_found[3] = ResponseCode::NXDomain.low();
+        let Fixture { proxy, first, second } = Fixture::new(SERVER_TIMEOUT).await;
 
-        let mut forward = std::pin::pin!(proxy.forward(&query, Transport::Udp));
-        let deny = async {
-            let (_, client) = second.recv_from(&mut [0; HEADER_BYTES]).await.unwrap();
-            second.send_to(&not_found, client).await.unwrap();
-        };
+        let mut forward = std::pin::pin!(proxy.forward(&QUERY, Transport::Udp));
+        let deny = respond(&second, ResponseCode::NXDomain);
         let (early, ()) = tokio::join!(timeout(MAX_HEAD_START * 3 / 2, &mut forward), deny);
         assert!(early.is_err(), "the second server's denial was returned at once");
 
-        let (_, client) = first.recv_from(&mut [0; HEADER_BYTES]).await.unwrap();
-        first.send_to(&found, client).await.unwrap();
-        assert_eq!(forward.await, found);
+        respond(&first, ResponseCode::NoError).await;
+        assert_eq!(forward.await, response(ResponseCode::NoError));
     }
 
     #[tokio::test]
     async fn slow_server_can_answer_after_the_next_is_asked() {
-        let first = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let second = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let resolver = Resolver {
-            servers: vec![first.local_addr().unwrap(), second.local_addr().unwrap()],
-            search: Vec::new(),
-            timeout: Some(Duration::from_secs(1)),
-        };
-        assert_eq!(resolver.head_start(), Duration::from_millis(500));
+        let Fixture { proxy, first, second } = Fixture::new(Duration::from_secs(1)).await;
+        assert_eq!(proxy.resolver.borrow().head_start(), Duration::from_millis(500));
 
-        let proxy = DnsProxy {
-            names: watch::channel(Arc::default()).1,
-            resolver: watch::channel(Arc::new(resolver)).1,
-            counts: QueryCounts::default(),
-            on_unknown: Box::new(|_| {}),
+        let respond_late = async {
+            receive(&second).await;
+            respond(&first, ResponseCode::NoError).await;
         };
-        let query = [0; HEADER_BYTES];
-        let mut response = query;
-        response[2] = 0x80;
+        let (forwarded, ()) = tokio::join!(proxy.forward(&QUERY, Transport::Udp), respond_late);
+        assert_eq!(forwarded, response(ResponseCode::NoError));
+    }
 
-        let respond = async {
-            let mut buffer = [0; HEADER_BYTES];
-            let (_, client) = first.recv_from(&mut buffer).await.unwrap();
-            second.recv_from(&mut buffer).await.unwrap();
-            first.send_to(&response, client).await.unwrap();
-        };
-        let (forwarded, ()) = tokio::join!(proxy.forward(&query, Transport::Udp), respond);
-        assert_eq!(forwarded, response);
+    #[tokio::test]
+    async fn server_is_down_until_it_responds_again() {
+        let Fixture { proxy, first, second } = Fixture::new(Duration::from_secs(1)).await;
+        let address = first.local_addr().unwrap();
+
+        let deny = respond(&second, ResponseCode::NXDomain);
+        let (forwarded, ()) = tokio::join!(proxy.forward(&QUERY, Transport::Udp), deny);
+        assert_eq!(forwarded, response(ResponseCode::NXDomain));
+        assert_eq!(proxy.silent.get(&address), Some(Silence::Down));
+
+        receive(&first).await;
+        tokio::join!(proxy.forward(&QUERY, Transport::Udp), respond(&first, ResponseCode::NoError));
+        assert_eq!(proxy.silent.get(&address), None);
     }
 }

@@ -491,10 +491,11 @@ async fn proxy_answers_repeated_queries_from_latest_table() {
     let table = |ip| Arc::new(NameTable::from_addresses([("web.mesh", ip)].into_iter()));
     let ((tables, names), resolver) =
         (watch::channel(table(WEB)), watch::channel(Arc::default()).1);
-    let (counts, on_unknown) = (QueryCounts::default(), Box::new(|_: &str| {}));
     let (sockets, client, mut tasks) = (sockets().await, socket().await, JoinSet::new());
     client.connect(sockets.udp.local_addr().unwrap()).await.unwrap();
-    tasks.spawn(Arc::new(DnsProxy { names, resolver, counts, on_unknown }).serve(sockets));
+    tasks.spawn(
+        Arc::new(DnsProxy::new(names, resolver, QueryCounts::default(), |_| {})).serve(sockets),
+    );
     let resolve = async |id| {
         client.send(&query(id, "web.mesh.", RecordType::A).to_vec().unwrap()).await.unwrap();
         let mut bytes = Vec::with_capacity(512);

@@ -88,7 +88,7 @@ pub(crate) fn start(
     let (sender, resolver) = watch::channel(current());
     let (counts, limiter) = (QueryCounts::default(), LogRateLimiter::default());
     metrics.register(|registry| counts.register(registry));
-    let on_unknown = Box::new(move |name: &str| {
+    let on_unknown = move |name: &str| {
         limiter.log(|suppressed| {
             tracing::warn!(
                 suppressed,
@@ -97,8 +97,8 @@ pub(crate) fn start(
                 printable(name)
             );
         });
-    });
-    let proxy = Arc::new(DnsProxy { names, resolver, counts, on_unknown });
+    };
+    let proxy = Arc::new(DnsProxy::new(names, resolver, counts, on_unknown));
     let v6 = has_ipv6().then_some(IpAddr::from(Ipv6Addr::LOCALHOST));
     for ip in [Ipv4Addr::LOCALHOST.into()].into_iter().chain(v6) {
         let serve = proxy.clone().serve(bind(SocketAddr::new(ip, port))?);

@@ -23,7 +23,7 @@ use higuma_model::spec::TransparentProxying;
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::expiry::Expiry;
 use crate::ports::is_claimed;
@@ -31,7 +31,7 @@ use crate::redirect::{self, Bypass, Stage};
 use crate::{ControlPlane, ProxyDocument};
 pub(crate) use listening::{accept_queue_length, is_listening, is_own_address};
 use report::{InboundHealth, report_loop};
-use request::{Outcome, ProbeRequest};
+use request::ProbeRequest;
 use target::{Target, targets};
 use tracker::{Change, HealthTracker, ProbeResult};
 
@@ -183,6 +183,18 @@ struct Prober {
     claimed: BTreeSet<SocketAddr>,
     /// See [`Target::redirected`].
     redirected: Option<IpAddr>,
+    accepted_source: AcceptedSource,
+}
+
+/// The address from which the last check has passed.
+#[derive(Default)]
+enum AcceptedSource {
+    #[default]
+    Unknown,
+    /// [`TransparentProxying::PROBE_SOURCE`]
+    Own,
+    /// The address from which the proxy forwards calls.
+    Callers,
 }
 
 impl Prober {
@@ -194,6 +206,7 @@ impl Prober {
             unobservable: None,
             claimed: BTreeSet::new(),
             redirected: None,
+            accepted_source: AcceptedSource::Unknown,
         }
     }
 
@@ -224,7 +237,7 @@ impl Prober {
             return Some(true);
         }
         // A refused connection is harmless, and at most one succeeds.
-        let connected = try_connect(address, source, None, self.timeout).await? == Outcome::Passed;
+        let connected = try_connect(address, source, None, self.timeout).await?;
         if connected && !is_listening(address) {
             tracing::warn!(
                 %address,
@@ -236,16 +249,28 @@ impl Prober {
         Some(connected)
     }
 
-    async fn passes_probe(&self, address: SocketAddr, source: Option<IpAddr>) -> Option<bool> {
+    /// The application sees all callers at one address, so one of them can use up its limit for that client. A request
+    /// therefore comes from another one, unless the application accepts only `callers`.
+    async fn passes_probe(&mut self, address: SocketAddr, callers: Option<IpAddr>) -> Option<bool> {
         let request = self.request.as_ref();
-        let mut outcome = try_connect(address, source, request, self.timeout).await?;
+        let own = Some(TransparentProxying::PROBE_SOURCE);
+        let can_choose = request.is_some() && address.is_ipv4() && is_own_address(address.ip());
+        let sources = match std::mem::take(&mut self.accepted_source) {
+            AcceptedSource::Unknown if can_choose => vec![own, callers],
+            AcceptedSource::Own if can_choose => vec![own],
+            _ => vec![callers],
+        };
 
-        // The application sees all callers at `source`, so one of them can use up its limit for that client.
-        if outcome == Outcome::Unavailable && address.is_ipv4() && is_own_address(address.ip()) {
-            let source = Some(TransparentProxying::PROBE_SOURCE);
-            outcome = try_connect(address, source, request, self.timeout).await.unwrap_or(outcome);
+        let deadline = Instant::now() + self.timeout;
+        for source in sources {
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            if !time_left.is_zero() && try_connect(address, source, request, time_left).await? {
+                self.accepted_source =
+                    if source == own { AcceptedSource::Own } else { AcceptedSource::Callers };
+                return Some(true);
+            }
         }
-        Some(outcome == Outcome::Passed)
+        Some(false)
     }
 }
 
@@ -255,7 +280,7 @@ async fn try_connect(
     source: Option<IpAddr>,
     request: Option<&ProbeRequest>,
     limit: Duration,
-) -> Option<Outcome> {
+) -> Option<bool> {
     let connect = async {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         source.map(|ip| socket.bind((ip, 0).into())).transpose()?;
@@ -264,27 +289,27 @@ async fn try_connect(
         // The kernel may pick the unused target port as the source port, causing a TCP
         // self-connect.
         if stream.local_addr().ok() == stream.peer_addr().ok() {
-            return Ok(Outcome::Failed);
+            return Ok(false);
         }
         match request {
-            Some(request) => Ok(request.send(stream).await),
-            None => std::io::Result::Ok(Outcome::Passed),
+            Some(request) => Ok(request.passes(stream).await),
+            None => std::io::Result::Ok(true),
         }
     };
     match timeout(limit, connect).await {
-        Ok(Ok(outcome)) => Some(outcome),
+        Ok(Ok(is_up)) => Some(is_up),
         Ok(Err(error)) => match error.kind() {
             ErrorKind::ConnectionRefused
             | ErrorKind::ConnectionReset
             | ErrorKind::HostUnreachable
             | ErrorKind::NetworkUnreachable
-            | ErrorKind::TimedOut => Some(Outcome::Failed),
+            | ErrorKind::TimedOut => Some(false),
             _ => {
                 tracing::warn!(%address, %error, "failed to run health check");
                 None
             }
         },
-        Err(_) => Some(Outcome::Failed),
+        Err(_) => Some(false),
     }
 }
 
@@ -390,5 +415,9 @@ mod tests {
 
         let failing = limiting_server(&mut tasks, |_| true).await;
         assert_eq!(prober.is_up(failing).await, Some(false));
+
+        let is_probe = |client| client == TransparentProxying::PROBE_SOURCE;
+        let only_for_callers = limiting_server(&mut tasks, is_probe).await;
+        assert_eq!(prober.is_up(only_for_callers).await, Some(true));
     }
 }

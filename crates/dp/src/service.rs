@@ -341,3 +341,30 @@ fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
         (key, value) => Ok((key.to_owned(), value.to_owned())),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, Command, FromArgMatches as _};
+
+    use super::*;
+    use crate::args::RunArgs;
+
+    #[test]
+    fn health_flags_set_the_probe() {
+        for (flags, expected) in [
+            ("--health-path /ready", json!({"http": {"path": "/ready"}})),
+            ("--health-grpc", json!({"grpc": {"service": ""}})),
+            ("--health-grpc-service shop.Api", json!({"grpc": {"service": "shop.Api"}})),
+        ] {
+            let line = format!(
+                "run --cp 127.0.0.1:5678 --service api --port 8080 --protocol grpc {flags}"
+            );
+            let matches =
+                RunArgs::augment_args(Command::new("run")).get_matches_from(line.split(' '));
+            let args = RunArgs::from_arg_matches(&matches).unwrap();
+
+            let dataplane = args.service.dataplane(Ipv4Addr::LOCALHOST.into(), 10_000);
+            assert_eq!(dataplane["networking"]["inbound"][0]["serviceProbe"], expected, "{flags}");
+        }
+    }
+}

@@ -158,7 +158,7 @@ pub struct OversizedNamespace {
 }
 
 impl Cluster {
-    /// Returns the namespaces with injection that have more Service ports than their quota `services`.
+    /// Returns the namespaces with injection that need more than their quota `services`.
     pub fn oversized_namespaces(&self, placement: &Placement) -> Vec<OversizedNamespace> {
         let mut oversized = Vec::new();
         for ((_, name), namespace) in &self.namespaces.items {
@@ -170,22 +170,44 @@ impl Cluster {
                 continue;
             };
 
-            let mut ports = 0;
-            for (_, service) in self.services.find(name, String::new()) {
-                if !service.selector.is_empty() {
-                    ports += service.ports.len() as u64;
-                }
-            }
-            if ports > limit {
+            let services = self.count_services(name, limit);
+            if services > limit {
                 let remedy = quota_remedy(QuotaScope::Namespace, name, Metric::Services);
                 let reason = format!(
-                    "its Services have {ports} ports, but its quota allows {limit} services, so some \
-                     pods with sidecars cannot start; {remedy}"
+                    "it has more Service ports and workloads without a Service than its quota of \
+                     {limit} services, so some pods with sidecars cannot start; {remedy}"
                 );
                 oversized.push(OversizedNamespace { name: name.clone(), reason });
             }
         }
         oversized
+    }
+
+    /// Returns how many service tags the pods of a namespace would have in the mesh. It is exact only around `limit`.
+    fn count_services(&self, namespace: &str, limit: u64) -> u64 {
+        let services = self.services.find(namespace, String::new());
+        let services = Vec::from_iter(services.filter(|(_, it)| !it.selector.is_empty()));
+        let ports: u64 = services.iter().map(|(_, service)| service.ports.len() as u64).sum();
+
+        let mut workloads = BTreeMap::<&str, &Pod>::new();
+        for (_, pod) in self.pods.find(namespace, String::new()) {
+            if !pod.uses_host_network {
+                workloads.entry(&pod.workload).or_insert(pod);
+            }
+        }
+        if ports > limit || ports + workloads.len() as u64 <= limit {
+            return ports;
+        }
+
+        let mut count = ports;
+        for pod in workloads.into_values() {
+            let has_port = |service: &Service| !service.ports.is_empty() && service.selects(pod);
+            count += u64::from(!services.iter().any(|(_, service)| has_port(service)));
+            if count > limit {
+                break;
+            }
+        }
+        count
     }
 
     /// Returns the first few rejected objects of each kind in each namespace.

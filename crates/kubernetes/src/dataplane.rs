@@ -64,7 +64,8 @@ const VOLATILE_LABELS: [&str; 9] = [
     "rollouts-pod-template-hash",
     POD_NAME_LABEL,
 ];
-const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
+/// The label of the pods of a StatefulSet.
+pub(crate) const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 
 /// The resource of a pod's proxy.
 #[derive(Debug, PartialEq)]

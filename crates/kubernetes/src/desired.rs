@@ -127,7 +127,7 @@ impl Desired {
                 }
             }
 
-            if let Some(pods) = self.pods_document(namespace, snapshot) {
+            if let Some(pods) = self.pods_document(namespace, snapshot, placement) {
                 documents.insert((pods.kind, (namespace.clone(), namespace.clone()), true), pods);
             }
         }
@@ -144,13 +144,18 @@ impl Desired {
     }
 
     /// Returns the MeshedPods of a namespace, if it has any.
-    fn pods_document(&self, namespace: &str, snapshot: &Snapshot) -> Option<Document> {
+    fn pods_document(
+        &self,
+        namespace: &str,
+        snapshot: &Snapshot,
+        placement: &Placement,
+    ) -> Option<Document> {
         if snapshot.cluster_version() < ClusterVersion::MESHED_PODS {
             return None;
         }
 
         let uid = self.cluster.uid()?;
-        let pods = meshed_pods(&self.cluster, snapshot, namespace);
+        let pods = meshed_pods(&self.cluster, snapshot, &placement.quotas, namespace);
         if pods.groups.is_empty() {
             return None;
         }

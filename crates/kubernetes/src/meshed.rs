@@ -4,22 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use higuma_model::spec::{Dataplane, Inbound, MeshedPods, PodGroup};
-use higuma_model::{Key, Kind, Snapshot};
+use higuma_model::{Key, Kind, Metric, QuotaScope, Quotas, Snapshot};
 
 use crate::cluster::Cluster;
-use crate::dataplane::{POD_UID_LABEL, REDIRECT_PORTS};
+use crate::dataplane::{POD_NAME_LABEL, POD_UID_LABEL, REDIRECT_PORTS};
 use crate::objects::Pod;
 
-/// The pods of one namespace. Each takes about 100 bytes in its clients.
-const MAX_ADDRESSES: usize = 8192;
-/// The ports of all groups of one namespace. Each takes about 500 bytes in its clients.
-const MAX_PORTS: usize = 1024;
+/// The pods of one namespace. Each takes about 200 bytes in its clients.
+const MAX_ADDRESSES: usize = 4096;
+/// The ports of all groups of a namespace, for each service of its quota. Each takes about 750 bytes in its clients.
+const PORTS_PER_SERVICE: u64 = 2;
 
 /// A pod with a sidecar, and what its Services say about it.
 struct Endpoint<'a> {
     pod: &'a Pod,
     is_headless: bool,
-    ports: BTreeSet<u16>,
+    ports: BTreeMap<String, u16>,
 }
 
 /// What the pods of a group have in common. Headless ones sort first, so that the limits apply to the others first.
@@ -27,23 +27,28 @@ struct Endpoint<'a> {
 struct GroupKey<'a> {
     has_only_cluster_ips: bool,
     mesh: &'a str,
-    ports: BTreeSet<u16>,
+    ports: BTreeMap<String, u16>,
 }
 
 /// Returns the pods of a namespace that serve a Service through their sidecars.
-pub(crate) fn meshed_pods(cluster: &Cluster, snapshot: &Snapshot, namespace: &str) -> MeshedPods {
+pub(crate) fn meshed_pods(
+    cluster: &Cluster,
+    snapshot: &Snapshot,
+    quotas: &Quotas,
+    namespace: &str,
+) -> MeshedPods {
     let mut groups = BTreeMap::<GroupKey<'_>, Vec<IpAddr>>::new();
     for (name, Endpoint { pod, is_headless, mut ports }) in endpoints(cluster, namespace) {
         let Some(address) = pod.addresses.first() else { continue };
 
         let excluded = pod.excluded_ports();
-        ports.retain(|port| !excluded.iter().any(|range| range.contains(port)));
-        ports.retain(|port| !REDIRECT_PORTS.contains(port));
+        ports.retain(|_, port| !excluded.iter().any(|range| range.contains(port)));
+        ports.retain(|_, port| !REDIRECT_PORTS.contains(port));
 
         // Until a running proxy listens on a new port, it would pass TLS through to the application.
         let key = Key::new(Kind::Dataplane, pod.mesh(), &format!("{name}.{namespace}"));
         if let Some(listening) = listening_ports(snapshot, &key, pod) {
-            ports.retain(|port| listening.contains(port));
+            ports.retain(|_, port| listening.contains(port));
         }
 
         if !ports.is_empty() {
@@ -51,7 +56,10 @@ pub(crate) fn meshed_pods(cluster: &Cluster, snapshot: &Snapshot, namespace: &st
             groups.entry(key).or_default().push(*address);
         }
     }
-    within_limits(groups)
+
+    let services = quotas.limit(QuotaScope::Namespace, namespace, Metric::Services);
+    let max_ports = services.unwrap_or(u64::MAX).saturating_mul(PORTS_PER_SERVICE);
+    within_limits(groups, usize::try_from(max_ports).unwrap_or(usize::MAX))
 }
 
 /// Returns the pods with sidecars that the namespace's EndpointSlices list, ready or not, by name.
@@ -74,8 +82,11 @@ fn endpoints<'a>(cluster: &'a Cluster, namespace: &'a str) -> BTreeMap<&'a str, 
         for slice in cluster.slices_of(namespace, service_name) {
             let by_name = slice.pods.keys().map(|name| &**name);
             let by_address = slice.addresses.keys().filter_map(|it| names_by_address.get(it));
-            let ports = service.ports.iter().filter_map(|port| slice.ports.get(&port.name));
-            let ports = Vec::from_iter(ports.take(MAX_PORTS).copied());
+            let mut ports = Vec::new();
+            for port in service.ports.iter().take(Inbound::MAX_PER_PROXY) {
+                let (tag, _) = cluster.service_tag((namespace, service_name), service, port.port);
+                ports.extend(slice.ports.get(&port.name).map(|target| (tag, *target)));
+            }
 
             for name in by_name.chain(by_address.copied()) {
                 let Some(pod) = pods.get(name).copied() else { continue };
@@ -83,11 +94,13 @@ fn endpoints<'a>(cluster: &'a Cluster, namespace: &'a str) -> BTreeMap<&'a str, 
                     continue;
                 }
 
-                let new = || Endpoint { pod, is_headless: false, ports: BTreeSet::new() };
+                // After a failover, DNS can return another member before its clients learn of that.
+                let is_headless = pod.labels.contains_key(POD_NAME_LABEL);
+                let new = || Endpoint { pod, is_headless, ports: BTreeMap::new() };
                 let endpoint = endpoints.entry(name).or_insert_with(new);
                 endpoint.is_headless |= service.addresses.is_empty();
                 if endpoint.ports.len() < Inbound::MAX_PER_PROXY {
-                    endpoint.ports.extend(&ports);
+                    endpoint.ports.extend(ports.iter().cloned());
                 }
             }
         }
@@ -107,10 +120,10 @@ fn listening_ports(snapshot: &Snapshot, key: &Key, pod: &Pod) -> Option<BTreeSet
     Some(used.map(|inbound| inbound.port).collect())
 }
 
-fn within_limits(groups: BTreeMap<GroupKey<'_>, Vec<IpAddr>>) -> MeshedPods {
+fn within_limits(groups: BTreeMap<GroupKey<'_>, Vec<IpAddr>>, max_ports: usize) -> MeshedPods {
     let mut pods = MeshedPods::default();
     let mut free_addresses = MAX_ADDRESSES;
-    let mut free_ports = MAX_PORTS;
+    let mut free_ports = max_ports;
     for (key, mut addresses) in groups {
         if key.ports.len() > free_ports || free_addresses == 0 {
             continue;

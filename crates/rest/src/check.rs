@@ -572,9 +572,17 @@ fn proxies(propagation: &Propagation) -> Vec<Finding> {
 }
 
 fn skipped(propagation: &Propagation) -> Vec<Finding> {
+    let mut findings = Vec::new();
     let mut zones_by_resource = BTreeMap::<String, Vec<&str>>::new();
     for (name, zone) in &propagation.zones {
         for resource in &zone.skipped {
+            if resource.r#type == "Namespace" {
+                let message =
+                    format!("namespace {} of zone {name}: {}", resource.name, resource.reason);
+                let fix = "raise the quota before you restart its pods";
+                findings.push(finding(Status::Warning, message, fix));
+                continue;
+            }
             zones_by_resource.entry(resource.to_string()).or_default().push(name);
         }
     }
@@ -583,7 +591,8 @@ fn skipped(propagation: &Propagation) -> Vec<Finding> {
         let message = format!("skipped in zone {}: {resource}", zones.join(", "));
         finding(Status::Warning, message, "correct or delete it at its owner")
     };
-    zones_by_resource.into_iter().map(describe).collect()
+    findings.extend(zones_by_resource.into_iter().map(describe));
+    findings
 }
 
 /// Finds the resources that an earlier release has stored with a label that keeps them from every zone.

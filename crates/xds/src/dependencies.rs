@@ -13,8 +13,8 @@ use crate::envoy;
 use crate::moves::PermittedServers;
 use crate::patch::{self, Patched};
 use crate::plan::{
-    self, Address, BoundOutbound, ClusterPlan, Discarded, HostnamePlan, InboundLayout, ProxyPlan,
-    WholeProxy,
+    self, Address, BoundOutbound, ClusterPlan, Discarded, HostnamePlan, InboundLayout,
+    ListenerPlan, ProxyPlan, WholeProxy,
 };
 use crate::proxy::{Problem, Proxy, ProxyKind};
 use crate::world::{Endpoints, ServiceKey, SniRoute, Versions, World, lookup_key};
@@ -34,6 +34,8 @@ pub struct PlanState {
     pub(crate) outbounds: Box<[BoundOutbound]>,
     _ingress_clusters: Box<[Shared<ClusterPlan>]>,
     _discarded: Box<[Arc<Discarded>]>,
+    /// The redirect listeners that list pods.
+    pod_listeners: Box<[Shared<ListenerPlan>]>,
     _hostnames: Box<[Shared<HostnamePlan>]>,
     pub(crate) whole: Option<Arc<WholeProxy>>,
     pub(crate) inbounds: Box<[InboundLayout]>,
@@ -72,8 +74,8 @@ impl PlanState {
         next.outbounds.iter().any(|bound| !addresses.contains(&bound.listener.address))
     }
 
-    /// Returns how much the producer policies of the listeners that `next` lacks take while those drain, as a number
-    /// of plain listeners.
+    /// Returns how much the producer policies and pods of the listeners that `next` lacks take while those drain, as a
+    /// number of plain listeners.
     pub fn drained_policy_weight(&self, next: &Self) -> usize {
         const PLAIN_LISTENER_BYTES: u64 = 56 << 10;
 
@@ -91,7 +93,11 @@ impl PlanState {
             }
         }
 
-        let bytes: u64 = drained.values().map(|bound| bound.outbound.costs.producer_bytes()).sum();
+        let mut bytes: u64 =
+            drained.values().map(|bound| bound.outbound.costs.producer_bytes()).sum();
+        for listener in self.pod_listeners.iter().filter(|old| !next.pod_listeners.contains(old)) {
+            bytes += listener.pod_bytes();
+        }
         usize::try_from(bytes / PLAIN_LISTENER_BYTES).unwrap_or(usize::MAX)
     }
 }
@@ -105,6 +111,7 @@ impl Dependencies {
             outbounds: plan.outbounds.as_slice().into(),
             _ingress_clusters: plan.clusters.iter().filter(|_| is_ingress).cloned().collect(),
             _discarded: plan.discarded.as_slice().into(),
+            pod_listeners: plan.listeners.iter().filter(|it| it.pod_bytes() > 0).cloned().collect(),
             _hostnames: plan.hostnames.as_slice().into(),
             whole: plan.whole.clone(),
             inbounds: plan.inbounds.as_slice().into(),

@@ -32,19 +32,6 @@ pub(super) enum ProbeRequest {
     Tcp(TcpProbe),
 }
 
-/// The result of one check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
-    Passed,
-    Failed,
-    /// The status was 503, with which some servers also limit a client.
-    Unavailable,
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("status 503")]
-struct Unavailable;
-
 impl ProbeRequest {
     pub(super) fn for_inbound(inbound: &Inbound) -> Option<Self> {
         let probe = inbound.service_probe.as_ref()?;
@@ -57,18 +44,14 @@ impl ProbeRequest {
         probe.tcp.clone().map(Self::Tcp)
     }
 
-    pub(super) async fn send(&self, stream: TcpStream) -> Outcome {
+    pub(super) async fn passes(&self, stream: TcpStream) -> bool {
         let result = match self {
             Self::Http { path, protocol } => get(stream, path, *protocol).await,
             Self::Grpc { service } => call::check_grpc_health(stream, service).await,
             Self::Tcp(probe) => exchange(stream, probe).await,
         };
         tracing::debug!(request = %self, ?result, "checked the application");
-        match result {
-            Ok(()) => Outcome::Passed,
-            Err(error) if error.is::<Unavailable>() => Outcome::Unavailable,
-            Err(_) => Outcome::Failed,
-        }
+        result.is_ok()
     }
 }
 
@@ -117,9 +100,7 @@ async fn get(stream: TcpStream, path: &str, protocol: Protocol) -> Result<()> {
     };
 
     let status = response.status();
-    ensure!(status != StatusCode::SERVICE_UNAVAILABLE, Unavailable);
-
-    // The application sees all callers at the probe's address, so one of them can use up its rate limit.
+    // Callers can use up a limit that the application has for all of its clients.
     let is_limited = status == StatusCode::TOO_MANY_REQUESTS;
     ensure!(status.is_success() || status.is_redirection() || is_limited, "status {status}");
     Ok(())

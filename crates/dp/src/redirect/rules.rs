@@ -39,8 +39,8 @@ flush table inet higuma
 flush set inet higuma resolvers4
 flush set inet higuma resolvers6
 ";
-/// Rules that skip the connections that the proxy would only pass through. The set `permissive` is a flag, whose key
-/// is the same for all packets to the host.
+/// Rules that skip the connections that the proxy would only pass through, so that servers keep seeing their clients'
+/// addresses. The set `permissive` is a flag, whose key is the same for all packets to the host.
 const PASSED_THROUGH: [&str; 2] = [
     "meta pkttype @permissive ip daddr . tcp dport != @inbounds4 return",
     "meta pkttype @permissive ip6 daddr . tcp dport != @inbounds6 return",
@@ -136,9 +136,7 @@ fn add_chains(chains: &[Chain]) -> String {
 /// translates the packets of open connections only while there is a NAT chain.
 pub(super) fn stop_redirecting() -> String {
     let mut script = String::new();
-    for name in
-        ["inbound", "inbound_last", "inbound_guard", "outbound", "outbound_last", "dns_zone"]
-    {
+    for name in ["inbound", "inbound_guard", "outbound", "outbound_last", "dns_zone"] {
         script += &format!("add chain inet higuma {name}\nflush chain inet higuma {name}\n");
     }
     script
@@ -157,11 +155,6 @@ impl Rules {
         let track_output = [TO_INBOUND.map(track), FROM_INBOUND.map(track)].concat();
         let chains = [
             Chain::new("inbound", "nat hook prerouting priority -110", self.inbound_chain()),
-            Chain::new(
-                "inbound_last",
-                "nat hook prerouting priority 1000",
-                self.inbound_last_chain(),
-            ),
             Chain::new(
                 "inbound_guard",
                 "filter hook prerouting priority -190",
@@ -234,29 +227,12 @@ impl Rules {
         ])
     }
 
-    /// Returns the additions to [`script`](Self::script) that not every kernel supports. Each can fail on its own.
-    pub(super) fn optional_scripts(&self) -> [String; 2] {
-        [self.refusal_script(), self.early_close_script()]
-    }
-
-    /// Returns an addition to [`script`](Self::script) that leaves an undeclared destination alone unless something
-    /// listens there. Its clients then get a refusal, and can try their next address.
-    fn refusal_script(&self) -> String {
-        // This matches any ordinary socket.
-        let [v4, v6] = self.redirects().map(|redirect| format!("socket transparent 0 {redirect}"));
-
-        let mut script = "flush chain inet higuma inbound_last\n".to_owned();
-        for rule in self.for_inbound(&[&v4, &v6]) {
-            script += &format!("add rule inet higuma inbound_last {rule}\n");
-        }
-        script
-    }
-
     /// Returns an addition to [`script`](Self::script) that saves the data of a client that sends it and closes at once.
     ///
     /// Envoy drops a connection whose FIN arrives before it has looked for a TLS handshake. So the first FIN of a
-    /// connection without a reply is removed from its packet. The client repeats it after about 200 ms.
-    fn early_close_script(&self) -> String {
+    /// connection without a reply is removed from its packet. The client repeats it after about 200 ms. Not every
+    /// kernel supports this.
+    pub(super) fn early_close_script(&self) -> String {
         let port = self.inbound_port;
         let mut rules = vec![
             "meta l4proto != tcp return".to_owned(),
@@ -347,12 +323,6 @@ impl Rules {
         let mut actions = Vec::from(PASSED_THROUGH);
         actions.extend(redirects.iter().map(String::as_str));
         self.for_inbound(&actions)
-    }
-
-    /// Redirects the other connections unless the host has translated them, so that strict mTLS can close them later.
-    fn inbound_last_chain(&self) -> Vec<String> {
-        let [v4, v6] = self.redirects();
-        self.for_inbound(&[&v4, &v6])
     }
 
     /// Changes only the port. The statement `redirect` would drop what arrives on an interface without an address.

@@ -1,14 +1,18 @@
-use higuma_model::Role;
+use higuma_model::{Quotas, Role};
 
 use super::*;
 use crate::Placement;
 use crate::meshed::meshed_pods;
 
 fn groups(cluster: &Cluster, store: &[Resource]) -> Value {
-    json!(meshed_pods(cluster, &snapshot(store.to_vec()), "shop").groups)
+    json!(meshed_pods(cluster, &snapshot(store.to_vec()), &Quotas::default(), "shop").groups)
 }
 
-fn group(is_headless: bool, ports: &[u16]) -> Value {
+const API: (&str, u16) = ("api_shop_svc_80", 8080);
+const PEERS: (&str, u16) = ("peers_shop_svc_7000", 7000);
+
+fn group(is_headless: bool, ports: &[(&str, u16)]) -> Value {
+    let ports = Value::from_iter(ports.iter().copied());
     json!({"mesh": "default", "isHeadless": is_headless, "ports": ports, "addresses": ["10.0.0.7"]})
 }
 
@@ -28,13 +32,18 @@ fn with_headless_service(ports: &Value) -> Cluster {
 
 #[test]
 fn pod_without_a_dataplane_has_the_ports_of_all_its_services() {
-    assert_eq!(groups(&cluster(), &[]), json!([group(false, &[8080])]));
+    assert_eq!(groups(&cluster(), &[]), json!([group(false, &[API])]));
+
+    let mut member = pod();
+    member["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"] = "api-0".into();
+    let stateful = Cluster { pods: table(&[member]), ..cluster() };
+    assert_eq!(groups(&stateful, &[]), json!([group(true, &[API])]));
 
     let without_ports = with_headless_service(&json!([]));
-    assert_eq!(groups(&without_ports, &[]), json!([group(true, &[8080])]));
+    assert_eq!(groups(&without_ports, &[]), json!([group(true, &[API])]));
 
     let other_port = with_headless_service(&json!([{"port": 7000}]));
-    assert_eq!(groups(&other_port, &[]), json!([group(true, &[7000, 8080])]));
+    assert_eq!(groups(&other_port, &[]), json!([group(true, &[API, PEERS])]));
 }
 
 #[test]
@@ -44,7 +53,24 @@ fn new_port_of_a_running_proxy_waits_for_its_listener() {
     let store = [stored(&proxy.document, Owner::zone("east"))];
 
     let other_port = with_headless_service(&json!([{"port": 7000}]));
-    assert_eq!(groups(&other_port, &store), json!([group(true, &[8080])]));
+    assert_eq!(groups(&other_port, &store), json!([group(true, &[API])]));
+}
+
+#[test]
+fn ports_are_limited_by_the_quota() {
+    let ports = |count: u16| {
+        let port = |number| json!({"name": format!("p{number}"), "port": number});
+        Value::from_iter((1..=count).map(port))
+    };
+    let quota = "namespace.services=10".parse().unwrap();
+    let quotas = Quotas::new(higuma_model::DEFAULT_QUOTA_BYTES, vec![quota]);
+    let count_groups = |further_ports| {
+        let cluster = with_headless_service(&ports(further_ports));
+        meshed_pods(&cluster, &snapshot([]), &quotas, "shop").groups.len()
+    };
+
+    assert_eq!(count_groups(19), 1);
+    assert_eq!(count_groups(20), 0);
 }
 
 #[test]
@@ -64,17 +90,21 @@ fn pod_that_gets_plaintext_is_omitted() {
 #[test]
 fn namespace_with_injection_is_oversized_beyond_its_quota() {
     let placement = Placement::new(Role::Standalone("east".into()), "system".to_owned(), &[]);
-    let oversized = |injection: &str, ports: u16| {
+    let oversized = |injection: &str, ports: u16, pods: &[Value]| {
         let labels = json!({"kuma.io/sidecar-injection": injection});
         let namespaces = table(&[json!({"metadata": {"name": "shop", "labels": labels}})]);
         let mut service = service();
         service["spec"]["ports"] = (1..=ports).map(|port| json!({"port": port})).collect();
-        let cluster = Cluster { namespaces, services: table(&[service]), ..cluster() };
+        let cluster =
+            Cluster { namespaces, services: table(&[service]), pods: table(pods), ..cluster() };
         cluster.oversized_namespaces(&placement)
     };
 
-    assert_eq!(oversized("enabled", 100), []);
-    assert_eq!(oversized("disabled", 101), []);
-    let reason = &oversized("enabled", 101)[0].reason;
+    let worker = json!({"metadata": {"namespace": "shop", "name": "worker", "uid": "pod-2"}});
+    assert_eq!(oversized("enabled", 100, &[pod()]), []);
+    assert_eq!(oversized("disabled", 101, &[pod()]), []);
+    assert_eq!(oversized("enabled", 100, &[pod(), worker]).len(), 1);
+
+    let reason = &oversized("enabled", 101, &[pod()])[0].reason;
     assert!(reason.contains("--quota namespace/shop.services=LIMIT"), "{reason}");
 }

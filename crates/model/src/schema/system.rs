@@ -48,7 +48,7 @@ pub(super) const MESHED_PODS: &[Field] = &[field(1, "groups", List(&Message(POD_
 const POD_GROUP: &[Field] = &[
     field(1, "mesh", Text),
     field(2, "isHeadless", Bool),
-    field(3, "ports", List(&Uint32)),
+    field(3, "ports", Map(&Uint32)),
     field(4, "addresses", List(&Text)),
 ];
 

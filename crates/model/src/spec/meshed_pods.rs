@@ -2,7 +2,7 @@
 //!
 //! Unlike a Dataplane, an entry lasts as long as its pod, whether or not the sidecar is connected to the zone.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
@@ -20,10 +20,10 @@ pub struct MeshedPods {
 #[serde(default, rename_all = "camelCase")]
 pub struct PodGroup {
     pub mesh: String,
-    /// Whether a headless Service lists them, so that any client may call their addresses.
+    /// Whether they belong to a headless Service or a StatefulSet, so that any client may call their addresses.
     pub is_headless: bool,
-    /// The ports of their inbounds. Never empty.
-    pub ports: BTreeSet<u16>,
+    /// The ports of their inbounds, by service tag. Never empty.
+    pub ports: BTreeMap<String, u16>,
     pub addresses: Vec<IpAddr>,
 }
 

@@ -41,6 +41,8 @@ const MONITORING_BUFFER_BYTES: u32 = 16 << 10;
 /// What an HTTP outbound reads from a client at a time. The reads of all uploads queue up ahead of the pings and the other
 /// requests of their upstream connection, so larger ones would make a narrow link look dead.
 const HTTP_OUTBOUND_BUFFER_BYTES: u32 = 32 << 10;
+/// An ingress's attempts are short. Together, they outlast the connect timeout of its callers.
+const INGRESS_CONNECT_ATTEMPTS: u32 = 12;
 
 pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
     let permitted = || {
@@ -227,8 +229,13 @@ fn by_sni(
 ) -> Arc<Encoded> {
     let mut refs = References::clusters(clusters.iter().map(|(name, _)| name.clone()));
     let name = "ingress";
+    let attempts = if plan.revision >= ListenerRevision::V2 {
+        INGRESS_CONNECT_ATTEMPTS
+    } else {
+        CONNECT_ATTEMPTS
+    };
     let proxy = |cluster: Arc<str>| {
-        let proxy = filter::proxy(name, &[(cluster, 1)], Limit::Never, CONNECT_ATTEMPTS);
+        let proxy = filter::proxy(name, &[(cluster, 1)], Limit::Never, attempts);
         filter::inline(names::TCP_PROXY_FILTER, pack(proxy))
     };
     let by_name = || filter::inline("envoy.filters.network.sni_cluster", pack(SniCluster {}));

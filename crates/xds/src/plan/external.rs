@@ -183,8 +183,13 @@ impl Sidecar<'_> {
         let facts = service.map(|service| &service.facts);
         let (mut servers, problems) =
             facts.map(|facts| facts.servers(&to.tags)).unwrap_or_default();
-        let direct =
-            service.filter(|it| !it.settings.uses_egress && !it.facts.has_instances(&to.tags));
+        let own_zone = self.world.zone();
+        let may_call = |zone: &str| {
+            let locality = settings.locality.as_ref();
+            zone == own_zone || locality.is_none_or(|it| it.priority(own_zone, zone).is_some())
+        };
+        let direct = service
+            .filter(|it| !it.settings.uses_egress && !it.facts.has_instances(&to.tags, may_call));
         let mut cluster = if let Some((service, first)) = direct.zip(servers.first()) {
             let access = first.access.get(self.mesh);
             let is_permitted = self.is_permitted(access);

@@ -143,7 +143,7 @@ impl Sidecar<'_> {
     }
 
     /// Returns whether the Dataplane or one of its inbounds has this address.
-    pub(super) fn is_own_address(&self, ip: IpAddr) -> bool {
+    pub(super) fn declares_address(&self, ip: IpAddr) -> bool {
         let own = &self.dataplane.networking;
         let mut addresses =
             own.inbound.iter().map(|inbound| &inbound.address).chain([&own.address]);
@@ -155,7 +155,7 @@ impl Sidecar<'_> {
         Application { address, protocol }: Application,
         settings: &ClusterSettings,
     ) -> ClusterPlan {
-        let source = (self.is_own_address(address.0) && self.is_virtual(address))
+        let source = (self.declares_address(address.0) && self.is_virtual(address))
             .then(|| TransparentProxying::source_for(address.0));
         ClusterPlan { source, ..ClusterPlan::application(address, protocol, settings) }
     }

@@ -82,6 +82,20 @@ impl ListenerPlan {
         self.direction == Direction::Outbound && (others.is_ok() || !allowed.is_empty())
     }
 
+    /// Estimates the memory that Envoy needs to recognize the [pods](Unmatched::pods) of a redirect listener.
+    pub(crate) fn pod_bytes(&self) -> u64 {
+        const RULE_BYTES: usize = 2 << 10;
+        const PORT_BYTES: usize = 750;
+        const ADDRESS_BYTES: usize = 200;
+
+        let Handler::Redirected(unmatched) = &self.handler else { return 0 };
+        let mut bytes = 0;
+        for (ports, addresses) in &unmatched.pods {
+            bytes += RULE_BYTES + ports.len() * PORT_BYTES + addresses.len() * ADDRESS_BYTES;
+        }
+        bytes as u64
+    }
+
     /// Returns a plaintext listener.
     pub(super) fn new(
         proxy: &Proxy,

@@ -37,15 +37,14 @@ struct DirectRoute {
     filter: Shared<FilterPlan>,
 }
 
-/// Names the cluster for the addresses that all of `services` have, which must not be empty.
+/// Names the cluster for the addresses that all of `services` have.
 fn direct_cluster_name(services: &[&Service]) -> String {
-    let first = &services[0].name;
-    if services.len() == 1 {
-        return format!("direct_access:{first}");
+    if let [only] = services {
+        return format!("direct_access:{}", only.name);
     }
 
     let all = Vec::from_iter(services.iter().map(|service| &*service.name)).join(" ");
-    format!("direct_access:{first}|{}", digest(all.as_bytes()))
+    format!("direct_access:shared|{}", digest(all.as_bytes()))
 }
 
 impl<'a> Sidecar<'a> {
@@ -252,7 +251,7 @@ impl<'a> Sidecar<'a> {
             // Calls within the host are never redirected.
             if let Ok(ip) = server.address.parse::<IpAddr>()
                 && !ip.is_loopback()
-                && !self.is_own_address(ip)
+                && !self.declares_address(ip)
                 && self.bind((ip, server.port)).is_ok()
             {
                 let destination = Destination { service: name.clone(), tags: external.subset() };

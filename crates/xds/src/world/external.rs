@@ -106,8 +106,10 @@ impl Service {
 
 impl ServiceFacts {
     /// Returns whether a subset of a service with external servers also has instances in the mesh.
-    pub(crate) fn has_instances(&self, tags: &Tags) -> bool {
-        self.tag_sets.iter().any(|set| includes(set, tags))
+    /// Only those count whose zone `may_call` accepts.
+    pub(crate) fn has_instances(&self, tags: &Tags, may_call: impl Fn(&str) -> bool) -> bool {
+        let is_usable = |set: &Tags| set.get(ZONE_TAG).is_none_or(|zone| may_call(zone));
+        self.tag_sets.iter().any(|set| includes(set, tags) && is_usable(set))
     }
 
     /// Returns the servers of a subset. They share one cluster, so those with other inbound policies than

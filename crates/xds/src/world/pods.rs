@@ -12,22 +12,37 @@ use super::affected::Affected;
 /// Pod addresses, by the ports on which their sidecars accept mTLS.
 pub(crate) type PodsByPorts = BTreeMap<BTreeSet<u16>, Vec<IpAddr>>;
 
-/// Returns whether a proxy's application finds the pods of every Service itself, and not only those of headless ones.
-pub(super) fn calls_all_pods(dataplane: &Dataplane) -> bool {
-    let direct = dataplane.networking.transparent().map(|it| &it.direct_access_services);
-    dataplane.networking.gateway.is_some()
-        || direct.is_some_and(|services| services.iter().any(|name| name == ANY_SERVICE))
+/// Returns whether a proxy's application also calls the pods of Services that are not headless.
+pub(super) fn has_direct_access(dataplane: &Dataplane) -> bool {
+    dataplane.networking.gateway.is_some() || !direct_access_services(dataplane).is_empty()
+}
+
+fn direct_access_services(dataplane: &Dataplane) -> &[String] {
+    dataplane.networking.transparent().map_or(&[], |settings| &settings.direct_access_services)
 }
 
 impl World {
     /// Returns the pods of a mesh whose addresses the application of `client` may call.
     pub(crate) fn pods_called_by(&self, mesh: &str, client: &Dataplane) -> PodsByPorts {
-        let includes_all = calls_all_pods(client);
+        let listed = BTreeSet::from_iter(direct_access_services(client).iter().map(String::as_str));
+        let calls_all = client.networking.gateway.is_some() || listed.contains(ANY_SERVICE);
+
         let mut pods = PodsByPorts::new();
         for group in self.meshed_pods.values().flat_map(|pods| &pods.groups) {
-            if (group.is_headless || includes_all) && group.mesh == mesh {
-                higuma_meter::charge(group.addresses.len());
-                pods.entry(group.ports.clone()).or_default().extend(&group.addresses);
+            let calls_all_ports = calls_all || group.is_headless;
+            if group.mesh != mesh || (!calls_all_ports && listed.is_empty()) {
+                continue;
+            }
+            higuma_meter::charge(group.ports.len() + group.addresses.len());
+
+            let mut ports = BTreeSet::new();
+            for (service, port) in &group.ports {
+                if calls_all_ports || listed.contains(service.as_str()) {
+                    ports.insert(*port);
+                }
+            }
+            if !ports.is_empty() {
+                pods.entry(ports).or_default().extend(&group.addresses);
             }
         }
         pods
@@ -48,7 +63,7 @@ impl World {
         for (name, has_headless) in has_headless_by_mesh {
             let Some(mesh) = self.mesh(name).filter(|mesh| mesh.mtls.sends_tls) else { continue };
             for (key, scope) in &mesh.scopes {
-                if has_headless || scope.calls_all_pods {
+                if has_headless || scope.has_direct_access {
                     affected.proxies.insert(key.clone());
                 }
             }

@@ -19,7 +19,7 @@ use imbl::OrdMap;
 
 use super::affected::{Affected, MATCHING_STEPS};
 use super::permissions::PermissionCache;
-use super::pods::calls_all_pods;
+use super::pods::has_direct_access;
 use super::refresh::Stale;
 use super::service::Members;
 use super::{MeshWorld, World};
@@ -98,8 +98,8 @@ pub(crate) struct Scope {
     services: Option<BTreeSet<String>>,
     /// `reachableBackends`
     backends: Option<Vec<ServiceRef>>,
-    /// See [`calls_all_pods`].
-    pub(super) calls_all_pods: bool,
+    /// See [`has_direct_access`].
+    pub(super) has_direct_access: bool,
 }
 
 /// The clients that at least one instance of a service may accept.
@@ -144,8 +144,8 @@ impl Scope {
             backends.refs.iter().filter_map(|backend| backend.to_service_ref(proxy)).collect()
         });
         let namespace = proxy.labels.get(NAMESPACE_LABEL).map(|name| name.as_str().into());
-        let calls_all_pods = calls_all_pods(dataplane);
-        Some(Self { caller: caller(), namespace, services, backends, calls_all_pods })
+        let has_direct_access = has_direct_access(dataplane);
+        Some(Self { caller: caller(), namespace, services, backends, has_direct_access })
     }
 }
 

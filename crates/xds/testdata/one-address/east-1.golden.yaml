@@ -697,7 +697,7 @@ listeners:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
           cluster: unknown-sni
           idleTimeout: 0s
-          maxConnectAttempts: 5
+          maxConnectAttempts: 12
           statPrefix: ingress
       name: ingress
     - filters:
@@ -706,7 +706,7 @@ listeners:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
           cluster: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}
           idleTimeout: 0s
-          maxConnectAttempts: 5
+          maxConnectAttempts: 12
           statPrefix: ingress
       name: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}
     listenerFilters:

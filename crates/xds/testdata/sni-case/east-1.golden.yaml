@@ -507,7 +507,7 @@ listeners:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
           cluster: unknown-sni
           idleTimeout: 0s
-          maxConnectAttempts: 5
+          maxConnectAttempts: 12
           statPrefix: ingress
       name: ingress
     - filters:
@@ -516,7 +516,7 @@ listeners:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
           cluster: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1}
           idleTimeout: 0s
-          maxConnectAttempts: 5
+          maxConnectAttempts: 12
           statPrefix: ingress
       name: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1}
     listenerFilters:

@@ -474,7 +474,7 @@ listeners:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
           cluster: unknown-sni
           idleTimeout: 0s
-          maxConnectAttempts: 5
+          maxConnectAttempts: 12
           statPrefix: ingress
       name: ingress
     listenerFilters:

@@ -578,6 +578,39 @@ listeners:
                             type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.DestinationPortInput
                       valueMatch:
                         exact: "8080"
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: direct_access:|pods
+          predicate:
+            andMatcher:
+              predicate:
+              - singlePredicate:
+                  customMatch:
+                    name: envoy.matching.matchers.ip
+                    typedConfig:
+                      "@type": type.googleapis.com/envoy.extensions.matching.input_matchers.ip.v3.Ip
+                      cidrRanges:
+                      - addressPrefix: "10.0.0.1"
+                        prefixLen: 32
+                      - addressPrefix: "10.0.0.2"
+                        prefixLen: 32
+                      statPrefix: passthrough
+                  input:
+                    name: input
+                    typedConfig:
+                      "@type": >-
+                        type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.DestinationIPInput
+              - singlePredicate:
+                  input:
+                    name: input
+                    typedConfig:
+                      "@type": >-
+                        type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.DestinationPortInput
+                  valueMatch:
+                    exact: "8081"
       onNoMatch:
         action:
           name: chain

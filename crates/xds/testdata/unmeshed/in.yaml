@@ -1,6 +1,6 @@
 # `api` has a ready pod, a starting one and unmeshed ones, of which one has the starting pod's address. `left` has left
 # the mesh, and `plain` was never in it. No permission allows any call, and `api-2` has no passthrough.
-# Of the pods, only those of a headless Service in this mesh are called at their own addresses.
+# Of the pods, only those of a headless Service in this mesh, or with direct access, are called at their own addresses.
 type: Mesh
 name: default
 mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}
@@ -20,7 +20,7 @@ labels: {higuma.io/starting: "true"}
 networking:
   address: 10.0.0.2
   inbound: [{port: 8080, tags: {kuma.io/service: api_shop_svc_80}}]
-  transparentProxying: {redirectPortInbound: 15006, redirectPortOutbound: 15001, ipFamilyMode: IPv4}
+  transparentProxying: {redirectPortInbound: 15006, redirectPortOutbound: 15001, ipFamilyMode: IPv4, directAccessServices: [api_shop_svc_81]}
 ---
 type: MeshPassthrough
 mesh: default
@@ -55,6 +55,6 @@ ports: [{port: 443, service: kubernetes_default_svc_443, unmeshed: {}}]
 type: MeshedPods
 name: shop
 groups:
-- {mesh: default, isHeadless: true, ports: [5432, 8080], addresses: [10.0.0.5, 10.0.0.6]}
-- {mesh: default, ports: [8080], addresses: [10.0.0.1, 10.0.0.2]}
-- {mesh: other, isHeadless: true, ports: [8080], addresses: [10.0.0.7]}
+- {mesh: default, isHeadless: true, ports: {db_shop_svc_5432: 5432, db_shop_svc_80: 8080}, addresses: [10.0.0.5, 10.0.0.6]}
+- {mesh: default, ports: {api_shop_svc_80: 8080, api_shop_svc_81: 8081}, addresses: [10.0.0.1, 10.0.0.2]}
+- {mesh: other, isHeadless: true, ports: {old_shop_svc_80: 8080}, addresses: [10.0.0.7]}

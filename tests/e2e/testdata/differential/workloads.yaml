@@ -464,10 +464,12 @@
   call: http web.$DOMAIN:8080/client | cut -d . -f 1
   expect: '10'
   difference:
-    description: The application sees its clients as `127.0.0.6`. So a limit for each client applies to all together, and to a pod's probes.
+    description: >-
+      The application sees the clients of an inbound as `127.0.0.6`. So a rule that trusts 127.0.0.0/8 admits them all, and a limit for
+      each client applies to all together, and to a pod's probes.
     output: '127'
     remedy: >-
-      Exclude a port that needs the address, with `--exclude-inbound-ports` or the annotation
+      Trust only `127.0.0.1`. Exclude a port that needs the address, with `--exclude-inbound-ports` or the annotation
       `traffic.kuma.io/exclude-inbound-ports`. It then has no mTLS. On a VM, an excluded port cannot be an inbound, so call it by the host's own name.
     remedied: http $SERVER:9100/client | cut -d . -f 1
 
@@ -700,7 +702,7 @@
   call: or_failed http $(http web.$DOMAIN:8080/address):8080
   expect: hello
   difference:
-    description: So is a call to a pod's address, unless its Service is headless or the caller is a gateway.
+    description: So is a call to a pod's address, unless it belongs to a headless Service or a StatefulSet, or the caller is a gateway.
     output: failed
     remedy: List the service in the caller's annotation `kuma.io/direct-access-services`.
     remedied: http $(http raw.$DOMAIN:8081/address):8081

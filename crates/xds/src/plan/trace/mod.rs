@@ -166,7 +166,7 @@ impl Sidecar<'_> {
         match self.mesh.service(&to.service).zip(cluster) {
             None => backend.suggestion = self.similar_service(&to.service),
             Some((service, cluster)) => {
-                self.add_servers(service, &mut backend, steps);
+                self.add_servers(service, cluster, &mut backend, steps);
                 if backend.servers.is_empty() {
                     self.add_endpoints(service, cluster, &mut backend, steps);
                 }
@@ -176,10 +176,17 @@ impl Sidecar<'_> {
     }
 
     /// Adds the external servers, unless the destination has instances in the mesh.
-    fn add_servers(&self, service: &Service, backend: &mut Backend, steps: &mut Vec<Step>) {
+    fn add_servers(
+        &self,
+        service: &Service,
+        cluster: &ClusterPlan,
+        backend: &mut Backend,
+        steps: &mut Vec<Step>,
+    ) {
         let tags = &subset(&backend.arrival);
+        let calls_instances = cluster.uses_eds() && service.facts.has_instances(tags, |_| true);
         let (servers, _) = service.facts.servers(tags);
-        let Some(first) = servers.first().filter(|_| !service.facts.has_instances(tags)) else {
+        let Some(first) = servers.first().filter(|_| !calls_instances) else {
             return;
         };
         let mut report = Report::detailed();

@@ -189,6 +189,13 @@ async fn external_server_gets_calls_until_its_proxy_has_joined() -> Result<()> {
         Ok(())
     })
     .await?;
+
+    eventually("the leftover ExternalService is reported", || async {
+        let dataplanes = lab.cli("inspect dataplanes -o json").ok().await?;
+        ensure!(dataplanes.stdout.contains("delete it if the service has moved"), "{dataplanes}");
+        Ok(())
+    })
+    .await?;
     lab.finish()
 }
 

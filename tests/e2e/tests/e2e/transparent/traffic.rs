@@ -148,7 +148,7 @@ async fn other_connections_pass_through_or_are_refused() -> Result<()> {
     server.set_nonblocking(true)?;
     let server = tokio::net::TcpListener::from_std(server)?;
     let _client = lab.network("solo")?.enter(|| TcpStream::connect("[fd00::3]:9191"))?;
-    assert_eq!(server.accept().await?.1.ip().to_string(), "fd00::3", "the client appears local");
+    assert_eq!(server.accept().await?.1.ip().to_string(), "fd00::1", "the client appears local");
 
     check_unnumbered_interface(&lab).await?;
     check_bypassed_inbound(&lab).await?;
