@@ -112,9 +112,10 @@ async fn monitor(
 ) -> Infallible {
     let settings = target.settings;
     let mut tracker = HealthTracker::new(settings.healthy_threshold, settings.unhealthy_threshold);
-    let mut joining = None;
+    // A restart must not let an instance take over calls that it has never served.
+    let is_transparent = target.redirected.is_some() || *on_standby.borrow();
+    let mut joining = is_transparent.then(|| Stage::Joining.announce());
     if *on_standby.borrow() {
-        joining = Some(Stage::Joining.announce());
         let health = InboundHealth { on_standby: true, ..target.health(&tracker) };
         statuses.send_modify(|all| all[index] = Some(health));
         // An error means that the proxy is exiting.

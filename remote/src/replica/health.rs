@@ -22,7 +22,7 @@ pub(crate) struct InboundHealth {
     #[serde(default)]
     pub(crate) address: String,
     pub(crate) ready: bool,
-    /// Whether the proxy started before its host redirected traffic, and this inbound has not been ready since.
+    /// Whether the proxy is transparent, and this inbound has not been ready since it started.
     #[serde(default)]
     pub(crate) on_standby: bool,
     /// The address where the application was found, if it differs from the Dataplane's default.

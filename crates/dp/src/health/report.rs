@@ -26,7 +26,7 @@ pub(super) struct InboundHealth {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) address: String,
     pub(super) ready: bool,
-    /// Whether the proxy started before its host redirected traffic, and this inbound has not been ready since.
+    /// Whether the proxy is transparent, and this inbound has not been ready since it started.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) on_standby: bool,
     /// The application's address, if it differs from the Dataplane's.

@@ -23,7 +23,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) enum Stage {
     /// Other proxies may call this one.
     Serving,
-    /// An inbound has not been healthy since the proxy started on standby. This overlaps with `Serving`.
+    /// An inbound has not been healthy since the proxy started. This overlaps with `Serving`.
     Joining,
     /// The proxy has left the mesh, and exits after its drain time.
     Draining,

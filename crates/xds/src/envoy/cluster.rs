@@ -10,7 +10,7 @@ use envoy_types::pb::envoy::config::endpoint::v3 as eds;
 use envoy_types::pb::envoy::extensions::upstreams::http::v3 as http;
 use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_options::explicit_http_config::ProtocolConfig;
 use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_options::{
-    ExplicitHttpConfig, UpstreamProtocolOptions,
+    ExplicitHttpConfig, UpstreamProtocolOptions, UseDownstreamHttpConfig,
 };
 use envoy_types::pb::google::protobuf::{Any, ListValue, Struct, UInt64Value, Value, value};
 use higuma_api::query::CLUSTER_MESH_PREFIX;
@@ -341,12 +341,21 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
         }
     }
 
+    let protocol = match config {
+        ProtocolConfig::Http2ProtocolOptions(http2) if pool.keeps_version => {
+            UpstreamProtocolOptions::UseDownstreamProtocolConfig(UseDownstreamHttpConfig {
+                http2_protocol_options: Some(http2),
+                ..Default::default()
+            })
+        }
+        config => UpstreamProtocolOptions::ExplicitHttpConfig(ExplicitHttpConfig {
+            protocol_config: Some(config),
+        }),
+    };
     let options = http::HttpProtocolOptions {
         common_http_protocol_options: Some(common),
         outlier_detection: health::failed_responses(plan),
-        upstream_protocol_options: Some(UpstreamProtocolOptions::ExplicitHttpConfig(
-            ExplicitHttpConfig { protocol_config: Some(config) },
-        )),
+        upstream_protocol_options: Some(protocol),
         ..Default::default()
     };
     ("envoy.extensions.upstreams.http.v3.HttpProtocolOptions".to_owned(), pack(options))

@@ -86,6 +86,8 @@ pub(crate) enum Discovery {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct HttpPool {
     pub(crate) is_http2: bool,
+    /// Whether a request keeps the HTTP version of its client instead.
+    pub(crate) keeps_version: bool,
     pub(crate) idle: Limit,
     pub(crate) max_duration: Limit,
     pub(crate) max_requests: Option<u32>,
@@ -132,6 +134,7 @@ impl HttpPool {
     pub(super) fn new(is_http2: bool, settings: &ClusterSettings) -> Self {
         Self {
             is_http2,
+            keeps_version: false,
             idle: settings.idle,
             max_duration: settings.max_duration,
             max_requests: None,
@@ -314,6 +317,14 @@ impl ClusterPlan {
     pub(super) fn allow_replaced_connections(&mut self) {
         if self.uses_eds() && self.http.is_some_and(|pool| pool.is_http2) {
             self.limits.connections = None;
+        }
+    }
+
+    /// Prepares the cluster of a TCP service for the connections that drain after it has stopped being HTTP. Its
+    /// applications get their requests as they are sent.
+    pub(super) fn keep_http_version(&mut self) {
+        if let Some(pool) = &mut self.http {
+            pool.keeps_version = true;
         }
     }
 

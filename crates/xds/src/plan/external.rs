@@ -238,8 +238,10 @@ impl Sidecar<'_> {
                 cluster.include_unmeshed(facts);
             }
         }
-        if facts.and_then(|facts| facts.protocol).is_some_and(Protocol::is_http) {
-            cluster.allow_replaced_connections();
+        match facts.and_then(|facts| facts.protocol) {
+            Some(protocol) if protocol.is_http() => cluster.allow_replaced_connections(),
+            Some(_) if cluster.uses_eds() => cluster.keep_http_version(),
+            _ => {}
         }
         cluster.hides_timeouts = self.proxy.revision >= ListenerRevision::V2;
         if let Some(port) = facts.and_then(|facts| facts.port.as_ref()) {

@@ -181,7 +181,11 @@ clusters:
           maxHeadersCount: 1000
           maxRequestsPerConnection: 4000
           maxResponseHeadersKb: 1024
-        explicitHttpConfig:
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
+        useDownstreamProtocolConfig:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
@@ -193,10 +197,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-        outlierDetection:
-          errorMatcher:
-            notMatch:
-              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1

@@ -131,7 +131,11 @@ clusters:
           maxHeadersCount: 1000
           maxRequestsPerConnection: 4000
           maxResponseHeadersKb: 1024
-        explicitHttpConfig:
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
+        useDownstreamProtocolConfig:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
@@ -143,10 +147,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-        outlierDetection:
-          errorMatcher:
-            notMatch:
-              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1

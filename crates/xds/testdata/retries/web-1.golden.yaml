@@ -171,7 +171,11 @@ clusters:
           maxHeadersCount: 1000
           maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
-        explicitHttpConfig:
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
+        useDownstreamProtocolConfig:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
@@ -183,10 +187,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-        outlierDetection:
-          errorMatcher:
-            notMatch:
-              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1

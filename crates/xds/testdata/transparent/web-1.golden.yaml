@@ -63,7 +63,11 @@ clusters:
           maxHeadersCount: 1000
           maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
-        explicitHttpConfig:
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
+        useDownstreamProtocolConfig:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
@@ -75,10 +79,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-        outlierDetection:
-          errorMatcher:
-            notMatch:
-              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -147,7 +147,11 @@ clusters:
           maxHeadersCount: 1000
           maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
-        explicitHttpConfig:
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
+        useDownstreamProtocolConfig:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
@@ -159,10 +163,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-        outlierDetection:
-          errorMatcher:
-            notMatch:
-              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1

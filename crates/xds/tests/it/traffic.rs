@@ -313,6 +313,38 @@ async fn new_service_is_unreachable_until_protocol_is_known() {
     assert_eq!(Client::connect(&web_host, 9001).await.get().await, (200, "api".to_owned()));
 }
 
+/// A proxy passes the bytes of a TCP inbound on, so its application would get the HTTP/2 of other proxies.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn draining_http_connection_reaches_an_instance_that_is_tcp() {
+    let authority = Arc::new(Authority::new());
+    let [web_host, http_host, tcp_host] = [host(), host(), host()];
+    let mut apps = JoinSet::new();
+    serve(&mut apps, TcpListener::bind((http_host.as_str(), 18080)).await.unwrap(), "http");
+    serve(&mut apps, TcpListener::bind((tcp_host.as_str(), 18080)).await.unwrap(), "tcp");
+
+    let web = web(&web_host);
+    let http = api("api-1", &http_host);
+    let tcp = api("api-2", &tcp_host).replace("protocol: http", "protocol: tcp");
+    let both = state(1, "east", &[MESH, ALLOW, &web, &http, &tcp]);
+    let api_cp = ControlPlane::start("east", both, &authority).await;
+    let only_http = state(1, "east", &[MESH, ALLOW, &web, &http]);
+    let web_cp = ControlPlane::start("east", only_http, &authority).await;
+    let _envoys = [
+        Envoy::start("default", "web-1", &web_host, &web_cp, &authority.pem),
+        Envoy::start("default", "api-1", &http_host, &api_cp, &authority.pem),
+        Envoy::start("default", "api-2", &tcp_host, &api_cp, &authority.pem),
+    ];
+    web_cp.wait_converged(&["default.web-1"]).await;
+    api_cp.wait_converged(&["default.api-1", "default.api-2"]).await;
+
+    let mut client = Client::connect(&web_host, 9001).await;
+    assert_eq!(client.get().await, (200, "http".to_owned()));
+
+    web_cp.set(state(2, "east", &[MESH, ALLOW, &web, &tcp]));
+    web_cp.wait_converged(&["default.web-1"]).await;
+    assert_eq!(client.get().await, (200, "tcp".to_owned()));
+}
+
 /// Most Dataplanes omit `servicePort`. The application then listens on loopback.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn application_can_share_inbound_port() {
