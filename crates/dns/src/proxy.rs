@@ -1,9 +1,9 @@
 //! The DNS proxy of an agent. It answers the names in its table, and relays all other queries and
 //! their responses byte for byte.
 
-mod history;
+mod searches;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::reply::{self, Reply};
 use crate::server::{lookup, validate};
 use crate::tcp::{self, CloseReason};
 use crate::{MAX_FORWARDS, NameTable, Sockets};
-use history::{Expansion, Searches, Silence, SilentServers};
+use searches::{Expansion, Searches};
 
 const HEADER_BYTES: usize = 12;
 const ID_BYTES: usize = 2;
@@ -34,8 +34,6 @@ const MAX_CACHE_BYTES: usize = 2 << 20;
 const MAX_DATAGRAM_BYTES: usize = 8 << 10;
 /// How long a server has before the next one is asked too, at most.
 const MAX_HEAD_START: Duration = Duration::from_secs(2);
-/// The same for a server that has not responded since it was last too slow.
-const SILENT_HEAD_START: Duration = Duration::from_millis(200);
 /// That of glibc.
 const DEFAULT_CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for each server. It outlasts glibc's two attempts, because a client repeats a query
@@ -114,7 +112,6 @@ pub struct DnsProxy {
     counts: QueryCounts,
     on_unknown: Box<dyn Fn(&str) + Send + Sync>,
     searches: Searches,
-    silent: SilentServers,
 }
 
 #[derive(Clone, Copy)]
@@ -166,7 +163,6 @@ impl DnsProxy {
             counts,
             on_unknown: Box::new(on_unknown),
             searches: Searches::default(),
-            silent: SilentServers::default(),
         }
     }
 
@@ -280,20 +276,15 @@ impl DnsProxy {
         let deadline = Instant::now() + resolver.response_timeout();
         let mut servers = resolver.servers.iter().enumerate();
         let mut exchanges = FuturesUnordered::new();
-        let mut pending = BTreeMap::new();
+        let mut pending = BTreeSet::new();
         let mut last = None;
         loop {
-            let mut head_start = resolver.head_start();
             if let Some((position, server)) = servers.next() {
-                if self.silent.get(server).is_some() {
-                    head_start = head_start.min(SILENT_HEAD_START);
-                }
-                pending.insert(position, *server);
-                exchanges.push(self.ask(*server, query, transport).map(move |it| (position, it)));
+                pending.insert(position);
+                exchanges.push(exchange(*server, query, transport).map(move |it| (position, it)));
             }
 
-            let Ok(finished) = timeout(head_start, exchanges.next()).await else {
-                self.silent.record(pending.values(), Silence::Slow);
+            let Ok(finished) = timeout(resolver.head_start(), exchanges.next()).await else {
                 continue;
             };
             let Some((position, response)) = finished else { break };
@@ -302,20 +293,12 @@ impl DnsProxy {
 
             let code = response_code(&response);
             last = Some(response);
-            let earlier = Vec::from_iter(pending.range(..position).map(|(_, server)| *server));
-            let may_respond = earlier.iter().any(|it| self.silent.get(it) != Some(Silence::Down));
-            if code == ResponseCode::NXDomain && may_respond {
-                let found = async {
-                    while let Some((_, other)) = exchanges.next().await {
-                        if other.as_deref().map(response_code) == Some(ResponseCode::NoError) {
-                            return other;
-                        }
+            if code == ResponseCode::NXDomain && pending.first().is_some_and(|it| *it < position) {
+                while let Ok(Some((_, other))) = timeout_at(deadline, exchanges.next()).await {
+                    if other.as_deref().map(response_code) == Some(ResponseCode::NoError) {
+                        last = other;
+                        break;
                     }
-                    None
-                };
-                match timeout_at(deadline, found).await {
-                    Ok(found) => last = found.or(last),
-                    Err(_) => self.silent.record(&earlier, Silence::Down),
                 }
             }
             if !matches!(code, ResponseCode::ServFail | ResponseCode::Refused) {
@@ -324,12 +307,6 @@ impl DnsProxy {
         }
         last.inspect(|_| self.counts.count(QueryResult::Forwarded))
             .unwrap_or_else(|| self.fail(query))
-    }
-
-    async fn ask(&self, server: SocketAddr, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        let response = exchange(server, query, transport).await?;
-        self.silent.clear(&server);
-        Some(response)
     }
 }
 
@@ -507,20 +484,5 @@ mod tests {
         };
         let (forwarded, ()) = tokio::join!(proxy.forward(&QUERY, Transport::Udp), respond_late);
         assert_eq!(forwarded, response(ResponseCode::NoError));
-    }
-
-    #[tokio::test]
-    async fn server_is_down_until_it_responds_again() {
-        let Fixture { proxy, first, second } = Fixture::new(Duration::from_secs(1)).await;
-        let address = first.local_addr().unwrap();
-
-        let deny = respond(&second, ResponseCode::NXDomain);
-        let (forwarded, ()) = tokio::join!(proxy.forward(&QUERY, Transport::Udp), deny);
-        assert_eq!(forwarded, response(ResponseCode::NXDomain));
-        assert_eq!(proxy.silent.get(&address), Some(Silence::Down));
-
-        receive(&first).await;
-        tokio::join!(proxy.forward(&QUERY, Transport::Udp), respond(&first, ResponseCode::NoError));
-        assert_eq!(proxy.silent.get(&address), None);
     }
 }

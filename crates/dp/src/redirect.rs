@@ -160,7 +160,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     }
     let full_script = format!("{script}{}", rules.firewall_script());
     if args.dry_run {
-        let optional = if args.standby { String::new() } else { rules.early_close_script() };
+        let optional = if args.standby { String::new() } else { rules.optional_scripts().concat() };
         let output = format!("{full_script}{optional}").trim_end().to_owned();
         return Ok(Outcome { output, notes });
     }
@@ -244,7 +244,9 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         ));
         return Ok(Outcome { output: "transparent proxy on standby".to_owned(), notes });
     }
-    drop(host::nft(&["-f", "-"], &rules.early_close_script()));
+    for script in rules.optional_scripts() {
+        drop(host::nft(&["-f", "-"], &script));
+    }
     if !args.no_persist && has_unit() {
         persist(&args.environment(&rules))
             .context("the rules are installed only until a reboot")?;

@@ -1,5 +1,5 @@
 //! Tells the rules which connections must reach the proxy, even if the host forwards their port or does not track it.
-//! While the proxy accepts plaintext, all others bypass it.
+//! While the proxy accepts plaintext, those to other ports bypass it.
 //!
 //! The agent has no privileges to change rules. It changes their sets by sending tiny datagrams, which they drop.
 //! The elements expire unless it repeats that. Without them, the rules send every connection to the proxy.
@@ -20,6 +20,8 @@ use crate::relay::wire::{LISTENER, Response, TypedResource};
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Starts the name of the filter chain that passes the connections to undeclared ports through.
 const PASSTHROUGH_CHAIN: &str = "inbound:passthrough:";
+/// The discard port. The mode needs no particular destination.
+const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9);
 
 /// The meaning of a datagram. The value is the length of its payload, which no other datagram of the proxy has.
 #[derive(Debug, Clone, Copy)]
@@ -92,10 +94,15 @@ impl Inbounds {
                 chains.iter().any(|chain| chain.name.starts_with(PASSTHROUGH_CHAIN));
             listeners.insert(name, InboundListener { address, passes_through });
         }
-        for name in &response.removed {
-            if let Some(listener) = listeners.remove(name) {
-                Announcement::DeleteInbound.send(listener.address);
-            }
+
+        let removed =
+            Vec::from_iter(response.removed.iter().filter_map(|name| listeners.remove(name)));
+        // An evicted proxy loses all listeners. Its application must not get their connections instead.
+        if !removed.is_empty() && listeners.is_empty() {
+            Announcement::Strict.send(NOWHERE);
+        }
+        for listener in removed {
+            Announcement::DeleteInbound.send(listener.address);
         }
         announce(&listeners);
         Ok(())
@@ -111,9 +118,6 @@ impl Inbounds {
 }
 
 fn announce(listeners: &BTreeMap<String, InboundListener>) {
-    /// The discard port. The mode needs no particular destination.
-    const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9);
-
     // A predecessor's announcements stay in effect while this proxy starts.
     if listeners.is_empty() {
         return;

@@ -33,6 +33,7 @@ table inet higuma {
   set resolvers6 { type ipv6_addr; flags dynamic; size 256; }
   set inbounds4 { type ipv4_addr . inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
   set inbounds6 { type ipv6_addr . inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
+  set ports { type inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
   set permissive { type pkt_type; flags dynamic, timeout; timeout 90s; size 8; }
 }
 flush table inet higuma
@@ -45,6 +46,8 @@ const PASSED_THROUGH: [&str; 2] = [
     "meta pkttype @permissive ip daddr . tcp dport != @inbounds4 return",
     "meta pkttype @permissive ip6 daddr . tcp dport != @inbounds6 return",
 ];
+/// A rule that skips the connections to a port that no inbound has at any address.
+const OTHER_PORT: &str = "tcp dport != @ports return";
 const TO_INBOUND: [&str; 2] =
     ["ip daddr . tcp dport @inbounds4", "ip6 daddr . tcp dport @inbounds6"];
 const FROM_INBOUND: [&str; 2] =
@@ -136,7 +139,9 @@ fn add_chains(chains: &[Chain]) -> String {
 /// translates the packets of open connections only while there is a NAT chain.
 pub(super) fn stop_redirecting() -> String {
     let mut script = String::new();
-    for name in ["inbound", "inbound_guard", "outbound", "outbound_last", "dns_zone"] {
+    for name in
+        ["inbound", "inbound_last", "inbound_guard", "outbound", "outbound_last", "dns_zone"]
+    {
         script += &format!("add chain inet higuma {name}\nflush chain inet higuma {name}\n");
     }
     script
@@ -155,6 +160,11 @@ impl Rules {
         let track_output = [TO_INBOUND.map(track), FROM_INBOUND.map(track)].concat();
         let chains = [
             Chain::new("inbound", "nat hook prerouting priority -110", self.inbound_chain()),
+            Chain::new(
+                "inbound_last",
+                "nat hook prerouting priority 1000",
+                self.inbound_last_chain(),
+            ),
             Chain::new(
                 "inbound_guard",
                 "filter hook prerouting priority -190",
@@ -227,12 +237,29 @@ impl Rules {
         ])
     }
 
+    /// Returns the additions to [`script`](Self::script) that not every kernel supports. Each can fail on its own.
+    pub(super) fn optional_scripts(&self) -> [String; 2] {
+        [self.refusal_script(), self.early_close_script()]
+    }
+
+    /// Returns an addition to [`script`](Self::script) that leaves an undeclared destination alone unless something
+    /// listens there. Its clients then get a refusal, and can try their next address.
+    fn refusal_script(&self) -> String {
+        // This matches any ordinary socket.
+        let [v4, v6] = self.redirects().map(|redirect| format!("socket transparent 0 {redirect}"));
+
+        let mut script = "flush chain inet higuma inbound_last\n".to_owned();
+        for rule in self.for_inbound(&[OTHER_PORT, &v4, &v6]) {
+            script += &format!("add rule inet higuma inbound_last {rule}\n");
+        }
+        script
+    }
+
     /// Returns an addition to [`script`](Self::script) that saves the data of a client that sends it and closes at once.
     ///
     /// Envoy drops a connection whose FIN arrives before it has looked for a TLS handshake. So the first FIN of a
-    /// connection without a reply is removed from its packet. The client repeats it after about 200 ms. Not every
-    /// kernel supports this.
-    pub(super) fn early_close_script(&self) -> String {
+    /// connection without a reply is removed from its packet. The client repeats it after about 200 ms.
+    fn early_close_script(&self) -> String {
         let port = self.inbound_port;
         let mut rules = vec![
             "meta l4proto != tcp return".to_owned(),
@@ -296,6 +323,7 @@ impl Rules {
             vec![
                 format!("{verb} @inbounds4 {{ ip daddr . udp dport }}"),
                 format!("{verb} @inbounds6 {{ ip6 daddr . udp dport }}"),
+                format!("{verb} @ports {{ udp dport }}"),
             ]
         };
         let on_flag = |verb: &str| vec![format!("{verb} @permissive {{ meta pkttype }}")];
@@ -323,6 +351,13 @@ impl Rules {
         let mut actions = Vec::from(PASSED_THROUGH);
         actions.extend(redirects.iter().map(String::as_str));
         self.for_inbound(&actions)
+    }
+
+    /// Redirects the connections to an inbound's port at the host's other addresses, unless the host has translated
+    /// them. They usually reach the same application, so strict mTLS must be able to close them later.
+    fn inbound_last_chain(&self) -> Vec<String> {
+        let [v4, v6] = self.redirects();
+        self.for_inbound(&[OTHER_PORT, &v4, &v6])
     }
 
     /// Changes only the port. The statement `redirect` would drop what arrives on an interface without an address.

@@ -197,6 +197,11 @@ impl Sidecar<'_> {
             used.system_roots.clone_from(&self.proxy.system_roots);
             used.host = Some(self.proxy.host);
             used.problems.extend(problems);
+            if service.facts.has_instances(&to.tags, |_| true) {
+                let message = "must not be deleted yet: a load balancing strategy keeps some callers \
+                               from the zones of the Dataplanes that replace it";
+                used.problems.extend(servers.iter().map(|it| Problem::new(&it.key, message)));
+            }
             servers.retain(|_| is_permitted);
             used.servers.extend(servers.iter().map(|server| fnv1a(server.key.to_string().bytes())));
             let report = |problem| used.problems.push(problem);
@@ -204,7 +209,7 @@ impl Sidecar<'_> {
         } else {
             if service.is_some_and(|service| !service.settings.uses_egress) {
                 let message = "gets calls only while its service has no running Dataplane, as during \
-                               a restart: delete it if the service has moved into the mesh";
+                               a restart: delete it if the service has moved into the mesh for all zones";
                 used.problems
                     .extend(servers.iter().map(|server| Problem::new(&server.key, message)));
             }

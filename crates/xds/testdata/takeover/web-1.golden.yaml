@@ -1,5 +1,6 @@
 problems:
-- "ExternalService db of mesh default: gets calls only while its service has no running Dataplane, as during a restart: delete it if the service has moved into the mesh"
+- "ExternalService db of mesh default: gets calls only while its service has no running Dataplane, as during a restart: delete it if the service has moved into the mesh for all zones"
+- "ExternalService cache of mesh default: must not be deleted yet: a load balancing strategy keeps some callers from the zones of the Dataplanes that replace it"
 clusters:
   cache:
     circuitBreakers:

@@ -150,9 +150,25 @@ async fn other_connections_pass_through_or_are_refused() -> Result<()> {
     let _client = lab.network("solo")?.enter(|| TcpStream::connect("[fd00::3]:9191"))?;
     assert_eq!(server.accept().await?.1.ip().to_string(), "fd00::1", "the client appears local");
 
+    check_redirected_ports(&lab).await?;
     check_unnumbered_interface(&lab).await?;
     check_bypassed_inbound(&lab).await?;
     lab.finish()
+}
+
+/// In permissive mode, the proxy passes through only the connections to an inbound's port at another address.
+async fn check_redirected_ports(lab: &Lab) -> Result<()> {
+    let passed_through = async || {
+        let stats = lab.envoy_stats("api", "inbound_passthrough_ipv6.upstream_cx_total$").await?;
+        anyhow::Ok(stats.into_values().sum::<u64>())
+    };
+
+    let before = passed_through().await?;
+    instance(lab, "solo", "[fd00::3]:9090").await?;
+    assert_eq!(passed_through().await?, before);
+    instance(lab, "solo", "[fd00::3]:8080").await?;
+    assert_eq!(passed_through().await?, before + 1);
+    Ok(())
 }
 
 /// Points an ExternalService that `api` may call at its undeclared port. Other hosts must not reach that outbound.
@@ -206,6 +222,23 @@ async fn check_permissive_policy(lab: &Lab) -> Result<()> {
 
     lab.cli("delete meshtls plaintext --yes --wait").ok().await?;
     assert_refused(lab, "solo", &undeclared).await
+}
+
+#[tokio::test]
+async fn revoked_proxy_does_not_open_its_application() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("curl"));
+    let api = Workload::new("api").transparent();
+    let lab = Lab::namespaces(Topology::new().zone("solo", 1).workload("solo", api)).await?;
+    lab.apply(&format!("{MTLS_MESH}    mode: PERMISSIVE")).await?;
+    let address = format!("{}:8080", lab.address("api")?);
+    instance(&lab, "solo", &address).await?;
+
+    lab.cli("token revoke --file proxies/api.token").ok().await?;
+    let admin = lab.envoy_admin("api")?;
+    let has_inbounds = async || Ok(admin.get("/listeners").await?.body.contains("inbound:"));
+    wait_eq("api has inbounds", false, has_inbounds).await?;
+    assert_refused(&lab, "solo", &address).await?;
+    lab.finish()
 }
 
 #[tokio::test]

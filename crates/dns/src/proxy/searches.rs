@@ -1,7 +1,6 @@
-//! What the DNS proxy remembers of earlier queries.
+//! Recognizes a client that tries its search domains with an unknown mesh name.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
+use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,8 +9,6 @@ use tokio::time::Instant;
 /// How long a client may take to get to its next search domain.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_SEARCH_STEPS: usize = 256;
-/// More than a host has at one time.
-const MAX_SERVERS: usize = 16;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -55,44 +52,5 @@ impl Searches {
                 && step.position < query.position
                 && step.at.elapsed() < SEARCH_TIMEOUT
         })
-    }
-}
-
-/// How long a server has left a query unanswered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Silence {
-    /// Until the next server was asked.
-    Slow,
-    /// For as long as a client waits.
-    Down,
-}
-
-/// The servers that have not responded since they left a query unanswered.
-#[derive(Default)]
-pub(super) struct SilentServers(Mutex<BTreeMap<SocketAddr, Silence>>);
-
-impl SilentServers {
-    pub(super) fn get(&self, server: &SocketAddr) -> Option<Silence> {
-        lock(&self.0).get(server).copied()
-    }
-
-    pub(super) fn record<'a>(
-        &self,
-        servers: impl IntoIterator<Item = &'a SocketAddr>,
-        silence: Silence,
-    ) {
-        let mut silent = lock(&self.0);
-        if silent.len() > MAX_SERVERS {
-            silent.clear();
-        }
-
-        for server in servers {
-            let known = silent.entry(*server).or_insert(silence);
-            *known = silence.max(*known);
-        }
-    }
-
-    pub(super) fn clear(&self, server: &SocketAddr) {
-        lock(&self.0).remove(server);
     }
 }
