@@ -47,6 +47,8 @@ pub struct Resolver {
     pub servers: Vec<SocketAddr>,
     /// The domains that clients append to names, in lower case and without outer dots.
     pub search: Vec<String>,
+    /// Whether clients try those before a name with one dot, as with `ndots:2`.
+    pub searches_first: bool,
     /// How long clients wait for one server, if the host sets that.
     pub timeout: Option<Duration>,
 }
@@ -243,11 +245,12 @@ impl DnsProxy {
             return true;
         }
 
-        // On Kubernetes, it may also be a Service in the namespace `mesh`.
-        let is_service = name[expansion.mesh_name.len()..].starts_with(".svc.");
+        // On Kubernetes, it may also be a Service or a namespace with the name `mesh`.
+        let is_service = name[expansion.mesh_name.len()..].contains(".svc.");
+        let starts_search = resolver.searches_first && expansion.position == Some(0);
         let continues_search = self.searches.continues(expansion);
         self.searches.record(expansion);
-        continues_search && !is_service
+        (starts_search || continues_search) && !is_service
     }
 
     /// A local response has one record, so it always fits a datagram.
@@ -408,7 +411,8 @@ mod tests {
             let first = socket().await;
             let second = socket().await;
             let servers = vec![first.local_addr().unwrap(), second.local_addr().unwrap()];
-            let resolver = Resolver { servers, search: Vec::new(), timeout: Some(client_timeout) };
+            let resolver =
+                Resolver { servers, timeout: Some(client_timeout), ..Resolver::default() };
             Self { proxy: proxy(resolver), first, second }
         }
     }
@@ -436,6 +440,13 @@ mod tests {
 
         assert!(!proxy.is_expanded("web.mesh.shop.svc.cluster.local"));
         assert!(!proxy.is_expanded("web.mesh.svc.cluster.local"), "the namespace mesh");
+        assert!(proxy.is_expanded("web.mesh.corp.test"));
+    }
+
+    #[test]
+    fn unknown_name_is_hidden_if_clients_search_first() {
+        let search = vec!["corp.test".to_owned()];
+        let proxy = proxy(Resolver { search, searches_first: true, ..Resolver::default() });
         assert!(proxy.is_expanded("web.mesh.corp.test"));
     }
 

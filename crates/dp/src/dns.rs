@@ -50,7 +50,11 @@ fn parse_resolver(text: &str) -> Resolver {
     let mut timeouts = options.filter_map(|option| option.strip_prefix("timeout:")?.parse().ok());
     // glibc waits for at least a second.
     let timeout = timeouts.next_back().map(|seconds: u64| Duration::from_secs(seconds.max(1)));
-    Resolver { servers, search: search.collect(), timeout }
+
+    let options = values(&["options"]).flatten();
+    let mut ndots = options.filter_map(|option| option.strip_prefix("ndots:")?.parse().ok());
+    let searches_first = ndots.next_back().is_some_and(|dots: u8| dots > 1);
+    Resolver { servers, search: search.collect(), searches_first, timeout }
 }
 
 /// Parses an address, or a link-local one with its interface.

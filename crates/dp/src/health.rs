@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use higuma_model::spec::TransparentProxying;
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::expiry::Expiry;
 use crate::ports::is_claimed;
@@ -31,7 +32,7 @@ use crate::redirect::{self, Bypass, Stage};
 use crate::{ControlPlane, ProxyDocument};
 pub(crate) use listening::{accept_queue_length, is_listening, is_own_address};
 use report::{InboundHealth, report_loop};
-use request::ProbeRequest;
+use request::{Accepted, ProbeRequest};
 use target::{Target, targets};
 use tracker::{Change, HealthTracker, ProbeResult};
 
@@ -184,18 +185,12 @@ struct Prober {
     claimed: BTreeSet<SocketAddr>,
     /// See [`Target::redirected`].
     redirected: Option<IpAddr>,
-    accepted_source: AcceptedSource,
 }
 
-/// The address from which the last check has passed.
-#[derive(Default)]
-enum AcceptedSource {
-    #[default]
-    Unknown,
-    /// [`TransparentProxying::PROBE_SOURCE`]
-    Own,
-    /// The address from which the proxy forwards calls.
-    Callers,
+/// A request, and the responses that pass.
+struct Expected<'a> {
+    request: &'a ProbeRequest,
+    accepted: Accepted,
 }
 
 impl Prober {
@@ -207,7 +202,6 @@ impl Prober {
             unobservable: None,
             claimed: BTreeSet::new(),
             redirected: None,
-            accepted_source: AcceptedSource::Unknown,
         }
     }
 
@@ -251,27 +245,26 @@ impl Prober {
     }
 
     /// The application sees all callers at one address, so one of them can use up its limit for that client. A request
-    /// therefore comes from another one, unless the application accepts only `callers`.
-    async fn passes_probe(&mut self, address: SocketAddr, callers: Option<IpAddr>) -> Option<bool> {
-        let request = self.request.as_ref();
-        let own = Some(TransparentProxying::PROBE_SOURCE);
-        let can_choose = request.is_some() && address.is_ipv4() && is_own_address(address.ip());
-        let sources = match std::mem::take(&mut self.accepted_source) {
-            AcceptedSource::Unknown if can_choose => vec![own, callers],
-            AcceptedSource::Own if can_choose => vec![own],
-            _ => vec![callers],
-        };
-
-        let deadline = Instant::now() + self.timeout;
-        for source in sources {
-            let time_left = deadline.saturating_duration_since(Instant::now());
-            if !time_left.is_zero() && try_connect(address, source, request, time_left).await? {
-                self.accepted_source =
-                    if source == own { AcceptedSource::Own } else { AcceptedSource::Callers };
-                return Some(true);
-            }
+    /// that fails or is slow is therefore repeated from another address, which the application may send to a login page.
+    async fn passes_probe(&self, address: SocketAddr, callers: Option<IpAddr>) -> Option<bool> {
+        let with = |accepted| self.request.as_ref().map(|request| Expected { request, accepted });
+        let mut first =
+            pin!(try_connect(address, callers, with(Accepted::AnyHealthy), self.timeout));
+        if self.request.is_none() || !address.is_ipv4() || !is_own_address(address.ip()) {
+            return first.await;
         }
-        Some(false)
+
+        let source = Some(TransparentProxying::PROBE_SOURCE);
+        let half = self.timeout / 2;
+        let second = try_connect(address, source, with(Accepted::Success), half);
+        match timeout(half, &mut first).await {
+            Ok(Some(false)) => Some(second.await == Some(true)),
+            Ok(result) => result,
+            Err(_) => match tokio::join!(first, second) {
+                (_, Some(true)) => Some(true),
+                (result, _) => result,
+            },
+        }
     }
 }
 
@@ -279,7 +272,7 @@ impl Prober {
 async fn try_connect(
     address: SocketAddr,
     source: Option<IpAddr>,
-    request: Option<&ProbeRequest>,
+    request: Option<Expected<'_>>,
     limit: Duration,
 ) -> Option<bool> {
     let connect = async {
@@ -293,7 +286,7 @@ async fn try_connect(
             return Ok(false);
         }
         match request {
-            Some(request) => Ok(request.passes(stream).await),
+            Some(Expected { request, accepted }) => Ok(request.passes(stream, accepted).await),
             None => std::io::Result::Ok(true),
         }
     };
@@ -387,38 +380,44 @@ mod tests {
         }
     }
 
-    /// Starts a server that responds with 503 to the clients that are `limited`.
-    async fn limiting_server(tasks: &mut JoinSet<()>, limited: fn(IpAddr) -> bool) -> SocketAddr {
-        let listener = tokio::net::TcpListener::bind((loopback(), 0)).await.unwrap();
-        let address = listener.local_addr().unwrap();
-        tasks.spawn(async move {
-            loop {
-                let (mut stream, client) = listener.accept().await.unwrap();
-                let status = if limited(client.ip()) { 503 } else { 200 };
+    /// Responds to the probe's own address and to all others with these statuses, or not at all.
+    async fn serve(
+        listener: tokio::net::TcpListener,
+        to_probe: Option<u16>,
+        to_callers: Option<u16>,
+    ) {
+        let mut open = Vec::new();
+        loop {
+            let (mut stream, client) = listener.accept().await.unwrap();
+            let is_probe = client.ip() == TransparentProxying::PROBE_SOURCE;
+            if let Some(status) = if is_probe { to_probe } else { to_callers } {
                 stream.read_buf(&mut Vec::with_capacity(1024)).await.unwrap();
                 let response = format!("HTTP/1.1 {status} Any\r\ncontent-length: 0\r\n\r\n");
                 stream.write_all(response.as_bytes()).await.unwrap();
-                stream.read_to_end(&mut Vec::new()).await.ok();
             }
-        });
-        address
+            open.push(stream);
+        }
     }
 
     #[tokio::test]
     async fn limit_for_the_address_of_the_callers_does_not_fail_a_probe() {
-        let mut tasks = JoinSet::new();
         let request = ProbeRequest::Http { path: "/".to_owned(), protocol: Protocol::Http };
         let mut prober = Prober { request: Some(request), ..Prober::new(true, TIMEOUT) };
 
-        let busy =
-            limiting_server(&mut tasks, |client| client != TransparentProxying::PROBE_SOURCE).await;
-        assert_eq!(prober.is_up(busy).await, Some(true));
-
-        let failing = limiting_server(&mut tasks, |_| true).await;
-        assert_eq!(prober.is_up(failing).await, Some(false));
-
-        let is_probe = |client| client == TransparentProxying::PROBE_SOURCE;
-        let only_for_callers = limiting_server(&mut tasks, is_probe).await;
-        assert_eq!(prober.is_up(only_for_callers).await, Some(true));
+        for (to_probe, to_callers, is_up) in [
+            (Some(200), Some(503), true),
+            (Some(200), None, true),
+            (None, Some(302), true),
+            (Some(302), Some(503), false),
+            (Some(503), Some(503), false),
+        ] {
+            let listener = tokio::net::TcpListener::bind((loopback(), 0)).await.unwrap();
+            let address = listener.local_addr().unwrap();
+            let result = tokio::select! {
+                () = serve(listener, to_probe, to_callers) => None,
+                result = prober.is_up(address) => result,
+            };
+            assert_eq!(result, Some(is_up), "{to_probe:?} and {to_callers:?}");
+        }
     }
 }

@@ -236,6 +236,10 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         return Err(error.context("nothing was changed"));
     }
 
+    if !Stage::Serving.is_announced(rules.proxy_uid)? {
+        host::nft(&["-f", "-"], rules::FORGET_MODE)?;
+    }
+
     if args.standby {
         notes.push(format!(
             "Start `higuma dp run` as user {}, then repeat this command with --wait instead of \

@@ -1,7 +1,6 @@
 //! The MeshedPods of a namespace (ADR 0118). Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use higuma_model::spec::{Dataplane, Inbound, MeshedPods, PodGroup};
 use higuma_model::{Key, Kind, Metric, QuotaScope, Quotas, Snapshot};
@@ -14,6 +13,8 @@ use crate::objects::Pod;
 const MAX_ADDRESSES: usize = 4096;
 /// The ports of all groups of a namespace, for each service of its quota. Each takes about 750 bytes in its clients.
 const PORTS_PER_SERVICE: u64 = 2;
+/// The service tags of one namespace beyond the first of each port. Only direct access needs those.
+const MAX_FURTHER_TAGS: usize = 1024;
 
 /// A pod with a sidecar, and what its Services say about it.
 struct Endpoint<'a> {
@@ -27,7 +28,7 @@ struct Endpoint<'a> {
 struct GroupKey<'a> {
     has_only_cluster_ips: bool,
     mesh: &'a str,
-    ports: BTreeMap<String, u16>,
+    ports: BTreeSet<u16>,
 }
 
 /// Returns the pods of a namespace that serve a Service through their sidecars.
@@ -37,7 +38,8 @@ pub(crate) fn meshed_pods(
     quotas: &Quotas,
     namespace: &str,
 ) -> MeshedPods {
-    let mut groups = BTreeMap::<GroupKey<'_>, Vec<IpAddr>>::new();
+    let mut groups = BTreeMap::<GroupKey<'_>, PodGroup>::new();
+    let mut free_tags = MAX_FURTHER_TAGS;
     for (name, Endpoint { pod, is_headless, mut ports }) in endpoints(cluster, namespace) {
         let Some(address) = pod.addresses.first() else { continue };
 
@@ -51,9 +53,26 @@ pub(crate) fn meshed_pods(
             ports.retain(|_, port| listening.contains(port));
         }
 
-        if !ports.is_empty() {
-            let key = GroupKey { has_only_cluster_ips: !is_headless, mesh: pod.mesh(), ports };
-            groups.entry(key).or_default().push(*address);
+        if ports.is_empty() {
+            continue;
+        }
+
+        let numbers = ports.values().copied().collect();
+        let key = GroupKey { has_only_cluster_ips: !is_headless, mesh: pod.mesh(), ports: numbers };
+        let group = groups.entry(key).or_insert_with(|| PodGroup {
+            mesh: pod.mesh().to_owned(),
+            is_headless,
+            ports: BTreeMap::new(),
+            addresses: Vec::new(),
+        });
+        group.addresses.push(*address);
+
+        for (tag, port) in ports {
+            let is_new_port = !group.ports.values().any(|known| *known == port);
+            if !group.ports.contains_key(&tag) && (is_new_port || free_tags > 0) {
+                free_tags -= usize::from(!is_new_port);
+                group.ports.insert(tag, port);
+            }
         }
     }
 
@@ -120,25 +139,20 @@ fn listening_ports(snapshot: &Snapshot, key: &Key, pod: &Pod) -> Option<BTreeSet
     Some(used.map(|inbound| inbound.port).collect())
 }
 
-fn within_limits(groups: BTreeMap<GroupKey<'_>, Vec<IpAddr>>, max_ports: usize) -> MeshedPods {
+fn within_limits(groups: BTreeMap<GroupKey<'_>, PodGroup>, max_ports: usize) -> MeshedPods {
     let mut pods = MeshedPods::default();
     let mut free_addresses = MAX_ADDRESSES;
     let mut free_ports = max_ports;
-    for (key, mut addresses) in groups {
+    for (key, mut group) in groups {
         if key.ports.len() > free_ports || free_addresses == 0 {
             continue;
         }
 
-        addresses.sort_unstable();
-        addresses.truncate(free_addresses);
-        free_addresses -= addresses.len();
+        group.addresses.sort_unstable();
+        group.addresses.truncate(free_addresses);
+        free_addresses -= group.addresses.len();
         free_ports -= key.ports.len();
-        pods.groups.push(PodGroup {
-            mesh: key.mesh.to_owned(),
-            is_headless: !key.has_only_cluster_ips,
-            ports: key.ports,
-            addresses,
-        });
+        pods.groups.push(group);
     }
     pods
 }

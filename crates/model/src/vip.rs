@@ -277,6 +277,7 @@ pub fn changes<'a>(
         known.insert(name);
         let claim = claims.names.get(name);
         let mut vip = record.clone();
+        let mut is_withdrawn = false;
         vip.services.retain(|mesh, service| {
             if claim.is_some_and(|claim| claim.contains(mesh, service)) {
                 return true;
@@ -285,6 +286,7 @@ pub fn changes<'a>(
             let steps = steps_by_mesh.entry(mesh.clone()).or_insert(RETENTION_STEPS);
             let may_return = names(service).any(|own| own == name)
                 || steps.run(|| claims.may_generate(mesh, service, name)) == Some(true);
+            is_withdrawn |= !may_return;
             may_return
                 && is_retained(Unclaimed {
                     name,
@@ -295,9 +297,11 @@ pub fn changes<'a>(
         if let Some(claim) = claim {
             claim.assign_holders(&mut vip);
         }
+
+        // A client may have cached the address of a name that other DNS servers answer for from now on.
+        let may_stay = record.services.is_empty() || (is_withdrawn && !is_mesh_name(name));
         if vip.services.is_empty()
-            && !(record.services.is_empty()
-                && is_retained(Unclaimed { name, mesh: "", namespace: None }))
+            && !(may_stay && is_retained(Unclaimed { name, mesh: "", namespace: None }))
         {
             changes.deletes.push(name.to_owned());
         } else if vip != *record {

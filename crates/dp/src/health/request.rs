@@ -32,6 +32,14 @@ pub(super) enum ProbeRequest {
     Tcp(TcpProbe),
 }
 
+/// The statuses with which an HTTP request passes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Accepted {
+    Success,
+    /// Also redirections, and 429.
+    AnyHealthy,
+}
+
 impl ProbeRequest {
     pub(super) fn for_inbound(inbound: &Inbound) -> Option<Self> {
         let probe = inbound.service_probe.as_ref()?;
@@ -44,9 +52,9 @@ impl ProbeRequest {
         probe.tcp.clone().map(Self::Tcp)
     }
 
-    pub(super) async fn passes(&self, stream: TcpStream) -> bool {
+    pub(super) async fn passes(&self, stream: TcpStream, accepted: Accepted) -> bool {
         let result = match self {
-            Self::Http { path, protocol } => get(stream, path, *protocol).await,
+            Self::Http { path, protocol } => get(stream, path, *protocol, accepted).await,
             Self::Grpc { service } => call::check_grpc_health(stream, service).await,
             Self::Tcp(probe) => exchange(stream, probe).await,
         };
@@ -77,7 +85,7 @@ async fn exchange(mut stream: TcpStream, probe: &TcpProbe) -> Result<()> {
     Ok(())
 }
 
-async fn get(stream: TcpStream, path: &str, protocol: Protocol) -> Result<()> {
+async fn get(stream: TcpStream, path: &str, protocol: Protocol, accepted: Accepted) -> Result<()> {
     let host = stream.peer_addr()?.to_string();
     let io = TokioIo::new(stream);
     let request = Request::builder().header(USER_AGENT, "higuma-probe");
@@ -102,6 +110,7 @@ async fn get(stream: TcpStream, path: &str, protocol: Protocol) -> Result<()> {
     let status = response.status();
     // Callers can use up a limit that the application has for all of its clients.
     let is_limited = status == StatusCode::TOO_MANY_REQUESTS;
-    ensure!(status.is_success() || status.is_redirection() || is_limited, "status {status}");
+    let is_tolerated = accepted == Accepted::AnyHealthy && (status.is_redirection() || is_limited);
+    ensure!(status.is_success() || is_tolerated, "status {status}");
     Ok(())
 }

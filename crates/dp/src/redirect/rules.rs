@@ -139,13 +139,22 @@ fn add_chains(chains: &[Chain]) -> String {
 /// translates the packets of open connections only while there is a NAT chain.
 pub(super) fn stop_redirecting() -> String {
     let mut script = String::new();
-    for name in
-        ["inbound", "inbound_last", "inbound_guard", "outbound", "outbound_last", "dns_zone"]
-    {
+    for name in [
+        "inbound",
+        "inbound_last",
+        "inbound_guard",
+        "outbound",
+        "outbound_last",
+        "outbound_guard",
+        "dns_zone",
+    ] {
         script += &format!("add chain inet higuma {name}\nflush chain inet higuma {name}\n");
     }
     script
 }
+
+/// A saved copy of the table can have the flag of a mesh that is no longer permissive.
+pub(super) const FORGET_MODE: &str = "flush set inet higuma permissive\n";
 
 /// Returns a script that captures the queries to `server` before the agent has announced it.
 pub(super) fn add_resolver(server: IpAddr) -> String {
@@ -176,6 +185,11 @@ impl Rules {
                 "outbound_last",
                 "nat hook output priority 1000",
                 self.outbound_last_chain(),
+            ),
+            Chain::new(
+                "outbound_guard",
+                "filter hook output priority -96",
+                self.outbound_guard_chain(),
             ),
             Chain::new("resolvers", "filter hook output priority raw", self.resolvers_chain()),
             Chain::new(
@@ -238,8 +252,24 @@ impl Rules {
     }
 
     /// Returns the additions to [`script`](Self::script) that not every kernel supports. Each can fail on its own.
-    pub(super) fn optional_scripts(&self) -> [String; 2] {
-        [self.refusal_script(), self.early_close_script()]
+    pub(super) fn optional_scripts(&self) -> [String; 3] {
+        [self.refusal_script(), self.early_close_script(), self.reset_timeout_script()]
+    }
+
+    /// Returns an addition to [`script`](Self::script) that forgets a reset connection after one second instead of ten.
+    /// A SYN that the [guard](Self::outbound_guard_chain) drops then passes when it is repeated.
+    fn reset_timeout_script(&self) -> String {
+        let Self { proxy_uid: uid, outbound_port, .. } = self;
+        let object = "add ct timeout inet higuma short_reset { protocol tcp; l3proto inet; policy = { close: 1 }; }";
+
+        let action = "ct timeout set \"short_reset\"";
+        let rules = vec![
+            NOT_SYN.to_owned(),
+            format!("meta l4proto tcp meta skuid {uid} {action} return"),
+            format!("meta l4proto tcp ct status dnat ct reply proto-src {outbound_port} {action}"),
+        ];
+        let chain = Chain::new("reset_timeout", "filter hook output priority -97", rules);
+        format!("{object}\n{}", add_chains(&[chain]))
     }
 
     /// Returns an addition to [`script`](Self::script) that leaves an undeclared destination alone unless something
@@ -443,7 +473,24 @@ impl Rules {
     /// Redirects the other connections unless the host has translated them. The proxy would repeat those as its own
     /// user, and so evade a rule that sends a user through a filter.
     fn outbound_last_chain(&self) -> Vec<String> {
-        let outbound_port = self.outbound_port;
+        self.for_outbound(format!("meta l4proto tcp redirect to :{}", self.outbound_port))
+    }
+
+    /// The application and the proxy connect to the same destinations. A SYN that has the source port of the other's
+    /// recently reset connection reuses its connection tracking entry, and so would get its translation. It is dropped
+    /// until [that entry expires](Self::reset_timeout_script).
+    fn outbound_guard_chain(&self) -> Vec<String> {
+        let Self { proxy_uid: uid, outbound_port, .. } = self;
+        let is_redirected = format!("ct status dnat ct reply proto-src {outbound_port}");
+
+        let not_redirected = "meta l4proto tcp ct status & (confirmed | dnat) == confirmed drop";
+        let mut rules = self.for_outbound(not_redirected.to_owned());
+        rules.insert(1, format!("meta skuid {uid} meta l4proto tcp {is_redirected} drop"));
+        rules
+    }
+
+    /// Returns a chain that applies `action` to the applications' new connections to other hosts that are not excluded.
+    fn for_outbound(&self, action: String) -> Vec<String> {
         let mut rules = vec![NOT_SYN.to_owned()];
         rules.extend(self.exempt_users());
         rules.extend(self.outbound.networks("daddr"));
@@ -457,7 +504,7 @@ impl Rules {
         }
         rules.push("fib daddr type local return".to_owned());
         rules.extend(set("tcp dport ", &self.outbound.ports, " return"));
-        rules.push(format!("meta l4proto tcp redirect to :{outbound_port}"));
+        rules.push(action);
         rules
     }
 

@@ -57,6 +57,28 @@ fn new_port_of_a_running_proxy_waits_for_its_listener() {
 }
 
 #[test]
+fn pods_with_the_same_ports_share_a_group_whatever_their_services() {
+    let mut second = pod();
+    second["metadata"]["name"] = "second".into();
+    second["status"]["podIPs"][0]["ip"] = "10.0.0.8".into();
+    let mut own_service = service();
+    own_service["metadata"]["name"] = "own".into();
+    let mut own_slice = slice(true);
+    own_slice["metadata"]["labels"]["kubernetes.io/service-name"] = "own".into();
+    own_slice["endpoints"][0]["targetRef"]["name"] = "second".into();
+    let cluster = Cluster {
+        pods: table(&[pod(), second]),
+        services: table(&[service(), own_service]),
+        slices: table(&[slice(true), own_slice]),
+        ..cluster()
+    };
+
+    let mut expected = group(false, &[API, ("own_shop_svc_80", 8080)]);
+    expected["addresses"] = json!(["10.0.0.7", "10.0.0.8"]);
+    assert_eq!(groups(&cluster, &[]), json!([expected]));
+}
+
+#[test]
 fn ports_are_limited_by_the_quota() {
     let ports = |count: u16| {
         let port = |number| json!({"name": format!("p{number}"), "port": number});

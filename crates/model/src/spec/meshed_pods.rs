@@ -22,7 +22,7 @@ pub struct PodGroup {
     pub mesh: String,
     /// Whether they belong to a headless Service or a StatefulSet, so that any client may call their addresses.
     pub is_headless: bool,
-    /// The ports of their inbounds, by service tag. Never empty.
+    /// The ports of their inbounds, by the service tags that any of them has. Never empty.
     pub ports: BTreeMap<String, u16>,
     pub addresses: Vec<IpAddr>,
 }

@@ -173,7 +173,7 @@ fn add_resource(key: &Key, before: &World, after: &World, affected: &mut Affecte
     }
 }
 
-/// Returns the meshes in which the name is public, so that every transparent proxy resolves it.
+/// Returns the meshes in which the name is public, so that every transparent proxy resolves it or passes its VIP through.
 fn add_vip(name: &str, before: &World, after: &World, affected: &mut Affected) -> Vec<String> {
     let mut meshes = Vec::new();
     let vips = [before, after].map(|world| world.vips.get(name));
@@ -184,6 +184,9 @@ fn add_vip(name: &str, before: &World, after: &World, affected: &mut Affected) -
     for vip in vips.into_iter().flatten() {
         if !is_mesh_name(name) {
             meshes.extend(vip.services.keys().cloned());
+            if vip.services.is_empty() {
+                meshes.extend(after.meshes.keys().map(ToString::to_string));
+            }
         }
         let indexed = vip.services.keys().filter(|mesh| after.coverage.includes(mesh));
         affected.vip_meshes.extend(indexed.map(|mesh| Arc::from(mesh.as_str())));

@@ -135,8 +135,11 @@ impl World {
             .map(|(name, vip)| (name, vip.address))
     }
 
-    /// Returns those of the [public names](Self::public_names) that belong to the servers of ExternalServices.
+    /// Returns those of the [public names](Self::public_names) that belong to the servers of ExternalServices. Adds
+    /// some that were withdrawn, without ports, because clients may have cached their VIPs.
     pub(crate) fn intercepted_names(&self, mesh: &str) -> Vec<InterceptedName> {
+        const MAX_WITHDRAWN: usize = 128;
+
         let mut ports_by_name = BTreeMap::<String, BTreeSet<u16>>::new();
         let externals = self.mesh(mesh).into_iter().flat_map(|mesh| mesh.externals.values());
         for external in externals.filter(|external| external.intercepts_address()) {
@@ -151,6 +154,12 @@ impl World {
             if let Some(ports) = ports_by_name.remove(&**name) {
                 names.push(InterceptedName { name: name.clone(), address, ports });
             }
+        }
+
+        let vips = self.public_names.iter().filter_map(|name| Some((name, self.vips.get(name)?)));
+        for (name, vip) in vips.filter(|(_, vip)| vip.services.is_empty()).take(MAX_WITHDRAWN) {
+            let ports = BTreeSet::new();
+            names.push(InterceptedName { name: name.clone(), address: vip.address, ports });
         }
         names
     }

@@ -1,6 +1,6 @@
 //! Calls to servers outside the mesh.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use higuma_e2e::*;
 use tokio::sync::Mutex;
@@ -114,7 +114,20 @@ async fn other_ports_of_an_external_service_follow_the_passthrough_settings() ->
     assert_eq!(instance(&lab, "web", "a.example.test:7003").await?, "7003");
 
     check_servers_with_roles(&lab, host).await?;
+    check_withdrawn_name(&lab, host).await?;
     lab.finish()
+}
+
+/// A client that has cached the VIP of a deleted ExternalService still reaches its server.
+async fn check_withdrawn_name(lab: &Lab, host: Ipv4Addr) -> Result<()> {
+    const NAME: &str = "b.example.test";
+
+    lab.cli("delete meshpassthrough a --yes --wait").ok().await?;
+    let cached = resolve(lab, "web", NAME).await?;
+    lab.cli("delete externalservice denied --yes --wait").ok().await?;
+    wait_eq("the name's address", IpAddr::from(host), || resolve(lab, "web", NAME)).await?;
+    assert_eq!(instance(lab, "web", &format!("{cached}:7001")).await?, "7001");
+    Ok(())
 }
 
 /// A call to a server's own address must not reach another server of its service.

@@ -225,6 +225,31 @@ async fn check_permissive_policy(lab: &Lab) -> Result<()> {
 }
 
 #[tokio::test]
+async fn connection_with_the_source_port_of_a_reset_one_is_redirected() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("curl"));
+    let web = Workload::new("web").transparent();
+    let lab = Lab::namespaces(Topology::new().zone("solo", 1).workload("solo", web)).await?;
+    let address = format!("{}:7000", lab.address("solo")?);
+    let server = lab.network("solo")?.enter(|| TcpListener::bind(&address))?;
+    server.set_nonblocking(true)?;
+    let server = tokio::net::TcpListener::from_std(server)?;
+
+    let mut client = lab.network("web")?.enter(|| TcpStream::connect(&address))?;
+    let (accepted, proxy) = server.accept().await?;
+    accepted.set_zero_linger()?;
+    drop(accepted);
+    // The proxy releases its port before it closes this connection.
+    drop(std::io::Read::read(&mut client, &mut [0]));
+
+    let port = proxy.port().to_string();
+    let _curl =
+        curl(&lab, "web", &address).args(["--local-port", &port]).into_command()?.spawn()?;
+    let (_accepted, peer) = timeout(Duration::from_secs(60), server.accept()).await??;
+    assert_ne!(peer, proxy, "the application has connected itself");
+    lab.finish()
+}
+
+#[tokio::test]
 async fn revoked_proxy_does_not_open_its_application() -> Result<()> {
     require!(Namespaces, Binary("nft"), Binary("curl"));
     let api = Workload::new("api").transparent();
