@@ -15,7 +15,6 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -245,26 +244,19 @@ impl Prober {
     }
 
     /// The application sees all callers at one address, so one of them can use up its limit for that client. A request
-    /// that fails or is slow is therefore repeated from another address, which the application may send to a login page.
+    /// that fails is therefore repeated from another address, which the application may send to a login page.
     async fn passes_probe(&self, address: SocketAddr, callers: Option<IpAddr>) -> Option<bool> {
         let with = |accepted| self.request.as_ref().map(|request| Expected { request, accepted });
-        let mut first =
-            pin!(try_connect(address, callers, with(Accepted::AnyHealthy), self.timeout));
-        if self.request.is_none() || !address.is_ipv4() || !is_own_address(address.ip()) {
-            return first.await;
+        let is_up = try_connect(address, callers, with(Accepted::AnyHealthy), self.timeout).await?;
+        if is_up || self.request.is_none() || !address.is_ipv4() || !is_own_address(address.ip()) {
+            return Some(is_up);
         }
 
+        // A shorter timeout finds a hanging application sooner.
         let source = Some(TransparentProxying::PROBE_SOURCE);
-        let half = self.timeout / 2;
-        let second = try_connect(address, source, with(Accepted::Success), half);
-        match timeout(half, &mut first).await {
-            Ok(Some(false)) => Some(second.await == Some(true)),
-            Ok(result) => result,
-            Err(_) => match tokio::join!(first, second) {
-                (_, Some(true)) => Some(true),
-                (result, _) => result,
-            },
-        }
+        let repeated =
+            try_connect(address, source, with(Accepted::Success), self.timeout / 2).await;
+        Some(repeated == Some(true))
     }
 }
 

@@ -160,7 +160,11 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     }
     let full_script = format!("{script}{}", rules.firewall_script());
     if args.dry_run {
-        let optional = if args.standby { String::new() } else { rules.optional_scripts().concat() };
+        let optional = if args.standby {
+            String::new()
+        } else {
+            rules.optional_scripts(&host::tracking_timeouts()).concat()
+        };
         let output = format!("{full_script}{optional}").trim_end().to_owned();
         return Ok(Outcome { output, notes });
     }
@@ -236,7 +240,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         return Err(error.context("nothing was changed"));
     }
 
-    if !Stage::Serving.is_announced(rules.proxy_uid)? {
+    if rules.platform == Platform::Host && !Stage::Serving.is_announced(rules.proxy_uid)? {
         host::nft(&["-f", "-"], rules::FORGET_MODE)?;
     }
 
@@ -248,9 +252,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         ));
         return Ok(Outcome { output: "transparent proxy on standby".to_owned(), notes });
     }
-    for script in rules.optional_scripts() {
-        drop(host::nft(&["-f", "-"], &script));
-    }
+    install_optional(&rules, |script| host::nft(&["-f", "-"], script));
     if !args.no_persist && has_unit() {
         persist(&args.environment(&rules))
             .context("the rules are installed only until a reboot")?;
@@ -272,6 +274,16 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         notes.push(format!("Connections fail until `higuma dp run` runs as user {user}."));
     }
     Ok(Outcome { output: "transparent proxy installed".to_owned(), notes })
+}
+
+/// Adds those of the optional rules that the kernel supports. `load` runs a script with `nft`.
+fn install_optional(rules: &Rules, load: impl Fn(&str) -> Result<String>) {
+    let scripts = rules.optional_scripts(&host::tracking_timeouts());
+    if load(&scripts.concat()).is_err() {
+        for script in scripts {
+            drop(load(&script));
+        }
+    }
 }
 
 /// Waits until a pod's sidecar is ready, after [`install`].

@@ -9,6 +9,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, Result, bail, ensure};
 use higuma_model::vip;
 
+use super::rules::TrackingTimeout;
+
 const VIP_PREFIX: u32 = 4;
 const MAX_FILE_BYTES: u64 = 16 << 20;
 /// System programs are often missing from the `PATH` of a service or of `sudo`.
@@ -106,6 +108,18 @@ pub(super) fn proxy_uid() -> Result<u32> {
     let rules = nft(&["list", "chain", "inet", "higuma", "guard"], "")?;
     let uid = rules.split_whitespace().skip_while(|word| *word != "skuid").nth(1);
     uid.and_then(|uid| uid.parse().ok()).context("the rules name no user: omit --wait")
+}
+
+/// Returns the timeouts of this network namespace that the rules must keep.
+pub(super) fn tracking_timeouts() -> Vec<TrackingTimeout> {
+    let mut timeouts = Vec::new();
+    for state in ["syn_recv", "established", "fin_wait", "close_wait", "last_ack", "time_wait"] {
+        let path = format!("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_{state}");
+        if let Ok(Ok(seconds)) = std::fs::read_to_string(path).map(|text| text.trim().parse()) {
+            timeouts.push(TrackingTimeout { state, seconds });
+        }
+    }
+    timeouts
 }
 
 /// Returns whether the rules are installed, and not on standby.

@@ -15,9 +15,9 @@ use rustix::io::Errno;
 use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 
-use super::Stage;
 use super::args::{PortRange, parse_network};
 use super::rules::{DnsCapture, Exclusions, INSTALLED_PROBE_PORT, Platform, Rules};
+use super::{Stage, install_optional};
 use crate::outbounds::{Change, RouteType, route};
 
 /// The user of the injected containers.
@@ -164,6 +164,7 @@ impl PodRules {
 
         add_route().context("failed to add the route for VIPs")?;
         run(&[nft, "-f", "-"], &self.0.script())?;
+        install_optional(&self.0, |script| run(&[nft, "-f", "-"], script));
         Ok(())
     }
 }

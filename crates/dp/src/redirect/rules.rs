@@ -108,6 +108,12 @@ pub(super) struct Rules {
     pub(super) excluded_uids: BTreeSet<u32>,
 }
 
+/// How long the kernel tracks an idle TCP connection in one state.
+pub(super) struct TrackingTimeout {
+    pub(super) state: &'static str,
+    pub(super) seconds: u32,
+}
+
 /// A base chain of the table.
 struct Chain {
     name: &'static str,
@@ -252,24 +258,33 @@ impl Rules {
     }
 
     /// Returns the additions to [`script`](Self::script) that not every kernel supports. Each can fail on its own.
-    pub(super) fn optional_scripts(&self) -> [String; 3] {
-        [self.refusal_script(), self.early_close_script(), self.reset_timeout_script()]
+    pub(super) fn optional_scripts(&self, timeouts: &[TrackingTimeout]) -> [String; 3] {
+        [self.refusal_script(), self.early_close_script(), self.timeout_script(timeouts)]
     }
 
-    /// Returns an addition to [`script`](Self::script) that forgets a reset connection after one second instead of ten.
-    /// A SYN that the [guard](Self::outbound_guard_chain) drops then passes when it is repeated.
-    fn reset_timeout_script(&self) -> String {
-        let Self { proxy_uid: uid, outbound_port, .. } = self;
-        let object = "add ct timeout inet higuma short_reset { protocol tcp; l3proto inet; policy = { close: 1 }; }";
+    /// Returns an addition to [`script`](Self::script) that soon forgets reset and unanswered connections. A SYN that the
+    /// [guard](Self::outbound_guard_chain) drops then passes when it is repeated. `nft` would replace the host's other
+    /// `timeouts` with its own defaults.
+    fn timeout_script(&self, timeouts: &[TrackingTimeout]) -> String {
+        const OBJECT: &str = "ct timeout inet higuma short";
+        const APPLY: &str = "ct timeout set \"short\"";
 
-        let action = "ct timeout set \"short_reset\"";
+        let mut policy = "close: 1, syn_sent: 2".to_owned();
+        for TrackingTimeout { state, seconds } in timeouts {
+            policy += &format!(", {state}: {seconds}");
+        }
+        let add =
+            format!("add {OBJECT} {{ protocol tcp; l3proto inet; policy = {{ {policy} }}; }}\n");
+
+        let Self { proxy_uid: uid, outbound_port, .. } = self;
         let rules = vec![
             NOT_SYN.to_owned(),
-            format!("meta l4proto tcp meta skuid {uid} {action} return"),
-            format!("meta l4proto tcp ct status dnat ct reply proto-src {outbound_port} {action}"),
+            format!("meta l4proto tcp meta skuid {uid} {APPLY} return"),
+            format!("meta l4proto tcp ct status dnat ct reply proto-src {outbound_port} {APPLY}"),
         ];
-        let chain = Chain::new("reset_timeout", "filter hook output priority -97", rules);
-        format!("{object}\n{}", add_chains(&[chain]))
+        let chain = Chain::new("timeouts", "filter hook output priority -97", rules);
+        // Adding an object that exists does not change it.
+        format!("{add}delete {OBJECT}\n{add}{}", add_chains(&[chain]))
     }
 
     /// Returns an addition to [`script`](Self::script) that leaves an undeclared destination alone unless something
@@ -477,8 +492,8 @@ impl Rules {
     }
 
     /// The application and the proxy connect to the same destinations. A SYN that has the source port of the other's
-    /// recently reset connection reuses its connection tracking entry, and so would get its translation. It is dropped
-    /// until [that entry expires](Self::reset_timeout_script).
+    /// reset or unanswered connection reuses its connection tracking entry, and so would get its translation. It is dropped
+    /// until [that entry expires](Self::timeout_script).
     fn outbound_guard_chain(&self) -> Vec<String> {
         let Self { proxy_uid: uid, outbound_port, .. } = self;
         let is_redirected = format!("ct status dnat ct reply proto-src {outbound_port}");

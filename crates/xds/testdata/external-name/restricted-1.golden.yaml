@@ -36,7 +36,7 @@ clusters:
         maxPendingRequests: 2147483647
         maxRequests: 2147483647
         maxRetries: 2147483647
-    connectTimeout: 127s
+    connectTimeout: 10s
     lbPolicy: CLUSTER_PROVIDED
     name: inbound:passthrough:ipv4
     type: ORIGINAL_DST
@@ -57,7 +57,7 @@ clusters:
         maxPendingRequests: 2147483647
         maxRequests: 2147483647
         maxRetries: 2147483647
-    connectTimeout: 127s
+    connectTimeout: 10s
     lbPolicy: CLUSTER_PROVIDED
     name: meshpassthrough:tcp
     type: ORIGINAL_DST
@@ -79,7 +79,7 @@ clusters:
         maxPendingRequests: 2147483647
         maxRequests: 2147483647
         maxRetries: 2147483647
-    connectTimeout: 127s
+    connectTimeout: 10s
     loadAssignment:
       clusterName: outbound:inspection:ipv4
       endpoints:
@@ -123,7 +123,7 @@ clusters:
           hostTtl: 10s
           maxHosts: 16384
           name: passthrough
-    connectTimeout: 127s
+    connectTimeout: 10s
     lbPolicy: CLUSTER_PROVIDED
     name: outbound:passthrough:name
     upstreamBindConfig:

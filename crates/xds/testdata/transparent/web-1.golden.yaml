@@ -205,7 +205,7 @@ clusters:
         maxPendingRequests: 2147483647
         maxRequests: 2147483647
         maxRetries: 2147483647
-    connectTimeout: 127s
+    connectTimeout: 10s
     lbPolicy: CLUSTER_PROVIDED
     name: outbound:passthrough:ipv4
     type: ORIGINAL_DST
@@ -227,7 +227,7 @@ clusters:
         maxPendingRequests: 2147483647
         maxRequests: 2147483647
         maxRetries: 2147483647
-    connectTimeout: 127s
+    connectTimeout: 10s
     lbPolicy: CLUSTER_PROVIDED
     name: outbound:passthrough:ipv6
     type: ORIGINAL_DST

@@ -118,7 +118,7 @@ clusters:
         maxPendingRequests: 2147483647
         maxRequests: 2147483647
         maxRetries: 2147483647
-    connectTimeout: 127s
+    connectTimeout: 10s
     lbPolicy: CLUSTER_PROVIDED
     name: direct_access:|pods
     transportSocket:
@@ -247,7 +247,7 @@ clusters:
         maxPendingRequests: 2147483647
         maxRequests: 2147483647
         maxRetries: 2147483647
-    connectTimeout: 127s
+    connectTimeout: 10s
     lbPolicy: CLUSTER_PROVIDED
     name: outbound:passthrough:ipv4
     type: ORIGINAL_DST

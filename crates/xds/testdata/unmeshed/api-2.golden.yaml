@@ -120,7 +120,7 @@ clusters:
         maxPendingRequests: 2147483647
         maxRequests: 2147483647
         maxRetries: 2147483647
-    connectTimeout: 127s
+    connectTimeout: 10s
     lbPolicy: CLUSTER_PROVIDED
     name: direct_access:|pods
     transportSocket:
@@ -250,7 +250,7 @@ clusters:
         maxPendingRequests: 2147483647
         maxRequests: 2147483647
         maxRetries: 2147483647
-    connectTimeout: 127s
+    connectTimeout: 10s
     lbPolicy: CLUSTER_PROVIDED
     name: outbound:passthrough:kubernetes
     type: ORIGINAL_DST

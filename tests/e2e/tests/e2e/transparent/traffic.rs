@@ -246,6 +246,10 @@ async fn connection_with_the_source_port_of_a_reset_one_is_redirected() -> Resul
         curl(&lab, "web", &address).args(["--local-port", &port]).into_command()?.spawn()?;
     let (_accepted, peer) = timeout(Duration::from_secs(60), server.accept()).await??;
     assert_ne!(peer, proxy, "the application has connected itself");
+
+    // A failure to load these optional rules is silent.
+    let rules = lab.exec("web", "nft").args(["list", "table", "inet", "higuma"]).ok().await?;
+    rules.assert_stdout("ct timeout set");
     lab.finish()
 }
 
