@@ -204,6 +204,11 @@ impl MeshVersions {
     }
 }
 
+impl SkippedResource {
+    /// The type of an entry for a Kubernetes namespace that exceeds a limit.
+    pub const NAMESPACE: &str = "Namespace";
+}
+
 impl fmt::Display for SkippedResource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.r#type, self.name)?;

@@ -116,7 +116,7 @@ async fn monitor(
     let is_transparent = target.redirected.is_some() || *on_standby.borrow();
     let mut joining = is_transparent.then(|| Stage::Joining.announce());
     if *on_standby.borrow() {
-        let health = InboundHealth { on_standby: true, ..target.health(&tracker) };
+        let health = InboundHealth { is_starting: true, ..target.health(&tracker) };
         statuses.send_modify(|all| all[index] = Some(health));
         // An error means that the proxy is exiting.
         drop(on_standby.wait_for(|on_standby| !on_standby).await);
@@ -149,7 +149,8 @@ async fn monitor(
             if tracker.is_ready() {
                 joining = None;
             }
-            let health = InboundHealth { on_standby: joining.is_some(), ..target.health(&tracker) };
+            let health =
+                InboundHealth { is_starting: joining.is_some(), ..target.health(&tracker) };
             statuses.send_modify(|all| all[index] = Some(health));
         }
     }

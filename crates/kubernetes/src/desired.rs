@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use higuma_model::spec::{ClusterService, Mesh, MeshServicesMode};
+use higuma_model::spec::{ClusterService, Mesh, MeshServicesMode, MeshedPods};
 use higuma_model::{
     CLUSTER_KEYS_PREFIX, ClusterVersion, DEFAULT_MESH, Document, Key, Kind, Labels, Resource,
     SYSTEM_NAMESPACES, Snapshot, labels,
@@ -156,7 +156,7 @@ impl Desired {
 
         let uid = self.cluster.uid()?;
         let pods = meshed_pods(&self.cluster, snapshot, &placement.quotas, namespace);
-        if pods.groups.is_empty() {
+        if pods == MeshedPods::default() {
             return None;
         }
         Some(document(Kind::MeshedPods, namespace.to_owned(), uid, json!(pods)))
@@ -334,7 +334,7 @@ pub(crate) fn disables_mtls(object: &Value) -> bool {
     switch(text(&object["metadata"]["annotations"][DISABLE_MTLS])) == Some(true)
 }
 
-fn document(kind: Kind, name: String, cluster: &str, spec: Value) -> Document {
+pub(crate) fn document(kind: Kind, name: String, cluster: &str, spec: Value) -> Document {
     let labels = Labels::from([(labels::SOURCE_CLUSTER.to_owned(), cluster.to_owned())]);
     let spec = spec.as_object().cloned().unwrap_or_default();
     Document { kind, mesh: String::new(), name, labels, spec }

@@ -156,15 +156,20 @@ impl<'a> Importer<'a> {
         let entries = &self.desired.entries;
         self.attempts.retain(|source, _| entries.contains_key(source));
         self.outcomes.send_if_modified(|outcomes| {
-            let gone = outcomes.keys().filter(|source| !entries.contains_key(source)).cloned();
-            gone.collect::<Vec<_>>().iter().map(|source| outcomes.remove(source)).count() > 0
+            let gone = outcomes.keys().filter(|source| !entries.contains_key(source));
+            let gone = Vec::from_iter(gone.cloned());
+            for source in &gone {
+                outcomes.remove(source);
+            }
+            !gone.is_empty()
         });
+
         let mut is_settled = true;
         let mut writes = BTreeMap::<&str, usize>::new();
         // A namespace's other changes must not keep it from releasing its pods' addresses. Then meshes sort first.
-        let (pods, others): (Vec<_>, Vec<_>) =
-            entries.iter().partition(|((kind, ..), _)| *kind == Kind::MeshedPods);
-        for (source, wanted) in pods.into_iter().chain(others) {
+        let pods = entries.iter().filter(|((kind, ..), _)| *kind == Kind::MeshedPods);
+        let others = entries.iter().filter(|((kind, ..), _)| *kind != Kind::MeshedPods);
+        for (source, wanted) in pods.chain(others) {
             if self.desired.is_replaced(source) {
                 self.attempts.remove(source);
                 continue;

@@ -41,6 +41,7 @@ pub use container_patch::check_container_patch;
 pub use crd::crds;
 pub use dataplane::{POD_UID_LABEL, PodError, PodProxy, Progress};
 pub use import::{Applied, Importer, Target, WriteError};
+pub use meshed::namespaces_with_omitted_pods;
 pub use placement::{KubernetesFlags, NamespaceFlags, Placement};
 pub use token::PodIdentity;
 pub use watch::Watcher;

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use higuma_model::spec::{Dataplane, Inbound, MeshedPods, PodGroup};
-use higuma_model::{Key, Kind, Metric, QuotaScope, Quotas, Snapshot};
+use higuma_model::{Key, Kind, Metric, QuotaScope, Quotas, Snapshot, quota_remedy};
+use serde::Deserialize;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, OversizedNamespace};
 use crate::dataplane::{POD_NAME_LABEL, POD_UID_LABEL, REDIRECT_PORTS};
 use crate::objects::Pod;
 
@@ -19,11 +20,11 @@ const MAX_FURTHER_TAGS: usize = 1024;
 /// A pod with a sidecar, and what its Services say about it.
 struct Endpoint<'a> {
     pod: &'a Pod,
-    is_headless: bool,
+    is_called_directly: bool,
     ports: BTreeMap<String, u16>,
 }
 
-/// What the pods of a group have in common. Headless ones sort first, so that the limits apply to the others first.
+/// What the pods of a group have in common. Those that any client may call sort first, so that the limits apply to the others first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct GroupKey<'a> {
     has_only_cluster_ips: bool,
@@ -40,7 +41,7 @@ pub(crate) fn meshed_pods(
 ) -> MeshedPods {
     let mut groups = BTreeMap::<GroupKey<'_>, PodGroup>::new();
     let mut free_tags = MAX_FURTHER_TAGS;
-    for (name, Endpoint { pod, is_headless, mut ports }) in endpoints(cluster, namespace) {
+    for (name, Endpoint { pod, is_called_directly, mut ports }) in endpoints(cluster, namespace) {
         let Some(address) = pod.addresses.first() else { continue };
 
         let excluded = pod.excluded_ports();
@@ -58,10 +59,14 @@ pub(crate) fn meshed_pods(
         }
 
         let numbers = ports.values().copied().collect();
-        let key = GroupKey { has_only_cluster_ips: !is_headless, mesh: pod.mesh(), ports: numbers };
+        let key = GroupKey {
+            has_only_cluster_ips: !is_called_directly,
+            mesh: pod.mesh(),
+            ports: numbers,
+        };
         let group = groups.entry(key).or_insert_with(|| PodGroup {
             mesh: pod.mesh().to_owned(),
-            is_headless,
+            is_called_directly,
             ports: BTreeMap::new(),
             addresses: Vec::new(),
         });
@@ -114,10 +119,10 @@ fn endpoints<'a>(cluster: &'a Cluster, namespace: &'a str) -> BTreeMap<&'a str, 
                 }
 
                 // After a failover, DNS can return another member before its clients learn of that.
-                let is_headless = pod.labels.contains_key(POD_NAME_LABEL);
-                let new = || Endpoint { pod, is_headless, ports: BTreeMap::new() };
+                let is_called_directly = pod.labels.contains_key(POD_NAME_LABEL);
+                let new = || Endpoint { pod, is_called_directly, ports: BTreeMap::new() };
                 let endpoint = endpoints.entry(name).or_insert_with(new);
-                endpoint.is_headless |= service.addresses.is_empty();
+                endpoint.is_called_directly |= service.addresses.is_empty();
                 if endpoint.ports.len() < Inbound::MAX_PER_PROXY {
                     endpoint.ports.extend(ports.iter().cloned());
                 }
@@ -143,16 +148,50 @@ fn within_limits(groups: BTreeMap<GroupKey<'_>, PodGroup>, max_ports: usize) -> 
     let mut pods = MeshedPods::default();
     let mut free_addresses = MAX_ADDRESSES;
     let mut free_ports = max_ports;
+    let mut omitted = 0;
     for (key, mut group) in groups {
         if key.ports.len() > free_ports || free_addresses == 0 {
+            omitted += group.addresses.len();
             continue;
         }
 
+        omitted += group.addresses.len().saturating_sub(free_addresses);
         group.addresses.sort_unstable();
         group.addresses.truncate(free_addresses);
         free_addresses -= group.addresses.len();
         free_ports -= key.ports.len();
         pods.groups.push(group);
     }
+
+    pods.omitted = u32::try_from(omitted).unwrap_or(u32::MAX);
     pods
+}
+
+/// Returns the namespaces whose stored MeshedPods omits pods.
+pub fn namespaces_with_omitted_pods(snapshot: &Snapshot) -> Vec<OversizedNamespace> {
+    /// The part of a MeshedPods that is needed here. Skipping the groups saves parsing their addresses.
+    #[derive(Deserialize)]
+    struct Summary {
+        #[serde(default)]
+        omitted: u32,
+    }
+
+    let mut namespaces = Vec::new();
+    for stored in snapshot.of_kind(Kind::MeshedPods) {
+        let Some(json) = stored.spec.json() else { continue };
+        let Ok(Summary { omitted }) = serde_json::from_str(json) else { continue };
+        if omitted == 0 {
+            continue;
+        }
+
+        let name = stored.key.name();
+        let remedy = quota_remedy(QuotaScope::Namespace, name, Metric::Services);
+        let reason = format!(
+            "calls to the addresses of {omitted} of its pods can be sent in plaintext, because it \
+             has more than {MAX_ADDRESSES} pods, or more than {PORTS_PER_SERVICE} ports of \
+             differing pods for each service of its quota; {remedy}"
+        );
+        namespaces.push(OversizedNamespace { name: name.into(), reason });
+    }
+    namespaces
 }

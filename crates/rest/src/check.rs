@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use higuma_api::check::{Check, Checks, Finding, Status};
 use higuma_api::cluster::{Cluster, Member};
-use higuma_api::progress::{Laggard, Notice, Propagation, ZoneProgress};
+use higuma_api::progress::{Laggard, Notice, Propagation, SkippedResource, ZoneProgress};
 use higuma_api::query::{Query, QueryError, RetainedResources, Versions, ZoneHealth};
 use higuma_api::quota::QuotaUsage;
 use higuma_kubernetes::Watcher;
@@ -576,10 +576,10 @@ fn skipped(propagation: &Propagation) -> Vec<Finding> {
     let mut zones_by_resource = BTreeMap::<String, Vec<&str>>::new();
     for (name, zone) in &propagation.zones {
         for resource in &zone.skipped {
-            if resource.r#type == "Namespace" {
+            if resource.r#type == SkippedResource::NAMESPACE {
                 let message =
                     format!("namespace {} of zone {name}: {}", resource.name, resource.reason);
-                let fix = "raise the quota before you restart its pods";
+                let fix = "raise the quota or split the namespace before you restart its pods";
                 findings.push(finding(Status::Warning, message, fix));
                 continue;
             }

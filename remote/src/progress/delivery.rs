@@ -61,7 +61,8 @@ impl Delivery {
         all.extend(zone.rejected.borrow().by_global(&zone.name, &view.snapshot));
         if let Some(watcher) = &zone.kubernetes {
             let cluster = watcher.cluster().borrow().clone();
-            let namespaces = cluster.oversized_namespaces(watcher.placement());
+            let mut namespaces = cluster.oversized_namespaces(watcher.placement());
+            namespaces.extend(higuma_kubernetes::namespaces_with_omitted_pods(&view.snapshot));
             all.extend(skipped::describe_objects(&zone.role, cluster.rejected_objects()));
             all.extend(skipped::describe_namespaces(&zone.role, namespaces));
         }

@@ -92,7 +92,7 @@ pub(super) fn describe_namespaces(
     namespaces: Vec<OversizedNamespace>,
 ) -> Vec<Skipped> {
     let describe = |OversizedNamespace { name, reason }| Skipped {
-        r#type: "Namespace".to_owned(),
+        r#type: SkippedResource::NAMESPACE.to_owned(),
         name: name.to_string(),
         zone: owning_zone(role).to_owned(),
         namespace: name.to_string(),

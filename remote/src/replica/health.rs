@@ -24,7 +24,7 @@ pub(crate) struct InboundHealth {
     pub(crate) ready: bool,
     /// Whether the proxy is transparent, and this inbound has not been ready since it started.
     #[serde(default)]
-    pub(crate) on_standby: bool,
+    pub(crate) is_starting: bool,
     /// The address where the application was found, if it differs from the Dataplane's default.
     #[serde(default)]
     pub(crate) service_address: Option<IpAddr>,
@@ -81,8 +81,8 @@ pub(crate) fn apply(document: &Document, report: &[InboundHealth]) -> Option<Doc
 }
 
 /// Returns whether a proxy has yet to take over its application's calls.
-pub(crate) fn is_on_standby(report: &[InboundHealth]) -> bool {
-    !report.is_empty() && report.iter().all(|inbound| inbound.on_standby)
+pub(crate) fn is_starting(report: &[InboundHealth]) -> bool {
+    !report.is_empty() && report.iter().all(|inbound| inbound.is_starting)
 }
 
 /// Returns whether a Dataplane has an inbound that would receive traffic.
@@ -97,7 +97,7 @@ pub(crate) fn stored_report(stored: &Resource) -> Vec<InboundHealth> {
     let inbounds = decode(&stored.spec).map(|dataplane| dataplane.networking.inbound);
     let to_health = |inbound: Inbound| InboundHealth {
         ready: inbound.is_ready(),
-        on_standby: stored.is_starting() && !inbound.is_ready(),
+        is_starting: stored.is_starting() && !inbound.is_ready(),
         service_address: inbound.service_address.parse().ok().filter(IpAddr::is_loopback),
         port: inbound.port,
         address: inbound.address,
@@ -127,7 +127,7 @@ mod tests {
             port: 80,
             address: String::new(),
             ready,
-            on_standby: false,
+            is_starting: false,
             service_address,
         }
     }

@@ -28,7 +28,7 @@ pub(super) struct InboundHealth {
     pub(super) ready: bool,
     /// Whether the proxy is transparent, and this inbound has not been ready since it started.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(super) on_standby: bool,
+    pub(super) is_starting: bool,
     /// The application's address, if it differs from the Dataplane's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) service_address: Option<IpAddr>,

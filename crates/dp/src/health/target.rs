@@ -36,7 +36,7 @@ impl Target {
             port: self.port,
             address: self.address.clone(),
             ready: tracker.is_ready(),
-            on_standby: false,
+            is_starting: false,
             service_address: tracker.fallback_address(),
         }
     }

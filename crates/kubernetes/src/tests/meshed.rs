@@ -1,8 +1,10 @@
+use higuma_model::spec::MeshedPods;
 use higuma_model::{Quotas, Role};
 
 use super::*;
 use crate::Placement;
-use crate::meshed::meshed_pods;
+use crate::desired::document;
+use crate::meshed::{meshed_pods, namespaces_with_omitted_pods};
 
 fn groups(cluster: &Cluster, store: &[Resource]) -> Value {
     json!(meshed_pods(cluster, &snapshot(store.to_vec()), &Quotas::default(), "shop").groups)
@@ -11,9 +13,9 @@ fn groups(cluster: &Cluster, store: &[Resource]) -> Value {
 const API: (&str, u16) = ("api_shop_svc_80", 8080);
 const PEERS: (&str, u16) = ("peers_shop_svc_7000", 7000);
 
-fn group(is_headless: bool, ports: &[(&str, u16)]) -> Value {
+fn group(is_called_directly: bool, ports: &[(&str, u16)]) -> Value {
     let ports = Value::from_iter(ports.iter().copied());
-    json!({"mesh": "default", "isHeadless": is_headless, "ports": ports, "addresses": ["10.0.0.7"]})
+    json!({"mesh": "default", "isCalledDirectly": is_called_directly, "ports": ports, "addresses": ["10.0.0.7"]})
 }
 
 /// Returns a cluster in which the headless Service `peers` also selects the pod.
@@ -86,13 +88,24 @@ fn ports_are_limited_by_the_quota() {
     };
     let quota = "namespace.services=10".parse().unwrap();
     let quotas = Quotas::new(higuma_model::DEFAULT_QUOTA_BYTES, vec![quota]);
-    let count_groups = |further_ports| {
-        let cluster = with_headless_service(&ports(further_ports));
-        meshed_pods(&cluster, &snapshot([]), &quotas, "shop").groups.len()
+    let with_further_ports = |count| {
+        let cluster = with_headless_service(&ports(count));
+        meshed_pods(&cluster, &snapshot([]), &quotas, "shop")
+    };
+    let warnings = |pods: &MeshedPods| {
+        let document = document(Kind::MeshedPods, "shop".to_owned(), "cluster", json!(pods));
+        namespaces_with_omitted_pods(&snapshot([stored(&document, Owner::zone("east"))]))
     };
 
-    assert_eq!(count_groups(19), 1);
-    assert_eq!(count_groups(20), 0);
+    let within_quota = with_further_ports(19);
+    assert_eq!(within_quota.groups.len(), 1);
+    assert_eq!(warnings(&within_quota), []);
+
+    let beyond_quota = with_further_ports(20);
+    assert_eq!(beyond_quota.groups, []);
+    let reason = &warnings(&beyond_quota)[0].reason;
+    assert!(reason.contains("1 of its pods can be sent in plaintext"), "{reason}");
+    assert!(reason.contains("--quota namespace/shop.services=LIMIT"), "{reason}");
 }
 
 #[test]

@@ -43,11 +43,12 @@ const ENDPOINT_GROUP: &[Field] =
     &[field(1, "tags", TAGS), field(2, "ready", List(&Text)), field(3, "terminating", List(&Text))];
 
 /// Specific to Higuma.
-pub(super) const MESHED_PODS: &[Field] = &[field(1, "groups", List(&Message(POD_GROUP)))];
+pub(super) const MESHED_PODS: &[Field] =
+    &[field(1, "groups", List(&Message(POD_GROUP))), field(2, "omitted", Uint32)];
 
 const POD_GROUP: &[Field] = &[
     field(1, "mesh", Text),
-    field(2, "isHeadless", Bool),
+    field(2, "isCalledDirectly", Bool),
     field(3, "ports", Map(&Uint32)),
     field(4, "addresses", List(&Text)),
 ];

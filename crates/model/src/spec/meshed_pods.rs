@@ -13,6 +13,8 @@ use crate::{Kind, KindSpec};
 #[serde(default)]
 pub struct MeshedPods {
     pub groups: Vec<PodGroup>,
+    /// The number of further pods, which exceed the namespace's limits.
+    pub omitted: u32,
 }
 
 /// Pods with sidecars that are endpoints of Services, and have the same ports.
@@ -21,7 +23,7 @@ pub struct MeshedPods {
 pub struct PodGroup {
     pub mesh: String,
     /// Whether they belong to a headless Service or a StatefulSet, so that any client may call their addresses.
-    pub is_headless: bool,
+    pub is_called_directly: bool,
     /// The ports of their inbounds, by the service tags that any of them has. Never empty.
     pub ports: BTreeMap<String, u16>,
     pub addresses: Vec<IpAddr>,

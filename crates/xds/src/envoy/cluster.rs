@@ -24,7 +24,7 @@ use super::message::{
 use super::{forward_proxy, health, internal, protocol, tls};
 use crate::config::{Encoded, NamedResource, References, digest};
 use crate::names;
-use crate::plan::{ClusterPlan, Discovery, HttpPool, Server};
+use crate::plan::{ClusterPlan, Discovery, HttpPool, HttpVersion, Server};
 use crate::world::{Endpoint, Endpoints};
 
 /// Envoy's default.
@@ -179,7 +179,7 @@ fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
             return;
         }
         Discovery::Servers(servers) => {
-            let is_http2 = plan.http.is_some_and(|pool| pool.is_http2);
+            let is_http2 = plan.http.is_some_and(|pool| pool.accepts_http2());
             let hosts =
                 servers.iter().map(|it| (it.priority, server(cluster, it, is_http2))).collect();
             if servers.iter().all(|server| server.host.parse::<IpAddr>().is_ok()) {
@@ -277,7 +277,7 @@ fn buffer_limit(plan: &ClusterPlan) -> Option<u32> {
     if has_http_check(plan) {
         return Some(HTTP_CHECK_BUFFER_BYTES);
     }
-    if plan.http.is_some_and(|pool| pool.is_http2) && !is_application(plan) {
+    if plan.http.is_some_and(|pool| pool.accepts_http2()) && !is_application(plan) {
         return Some(HTTP2_BUFFER_BYTES);
     }
 
@@ -313,7 +313,7 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
         max_requests_per_connection: pool.max_requests.and_then(uint32),
         ..protocol::common_client()
     };
-    let mut config = match (pool.is_http2, pings) {
+    let mut config = match (pool.accepts_http2(), pings) {
         (true, true) => ProtocolConfig::Http2ProtocolOptions(protocol::http2_client()),
         (true, false) => ProtocolConfig::Http2ProtocolOptions(protocol::http2()),
         (false, _) => {
@@ -342,7 +342,7 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
     }
 
     let protocol = match config {
-        ProtocolConfig::Http2ProtocolOptions(http2) if pool.keeps_version => {
+        ProtocolConfig::Http2ProtocolOptions(http2) if pool.version == HttpVersion::Downstream => {
             UpstreamProtocolOptions::UseDownstreamProtocolConfig(UseDownstreamHttpConfig {
                 http2_protocol_options: Some(http2),
                 ..Default::default()

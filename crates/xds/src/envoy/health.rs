@@ -198,7 +198,7 @@ fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
     let host = name.replace(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c), "_");
 
     // Another proxy accepts both versions. With HTTP/2, it could answer with gigabytes of compressed headers.
-    let is_http2 = cluster.http.is_some_and(|pool| pool.is_http2);
+    let is_http2 = cluster.http.is_some_and(|pool| pool.accepts_http2());
     let is_http_proxy = is_http2 && cluster.uses_eds();
     let http2_codec = if is_http_proxy { CodecClientType::Http1 } else { CodecClientType::Http2 };
     match probe {

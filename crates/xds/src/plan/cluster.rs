@@ -83,12 +83,30 @@ pub(crate) enum Discovery {
     HostName,
 }
 
+/// The HTTP version of a cluster's requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum HttpVersion {
+    Http1,
+    Http2,
+    /// Each request keeps the version of its client. The endpoints accept both.
+    Downstream,
+}
+
+impl HttpVersion {
+    /// Returns the version that the servers of a protocol speak, unless it is not HTTP.
+    pub(super) fn of(protocol: Protocol) -> Option<Self> {
+        match protocol {
+            Protocol::Http => Some(Self::Http1),
+            Protocol::Http2 | Protocol::Grpc => Some(Self::Http2),
+            Protocol::Tcp => None,
+        }
+    }
+}
+
 /// The HTTP connections of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct HttpPool {
-    pub(crate) is_http2: bool,
-    /// Whether a request keeps the HTTP version of its client instead.
-    pub(crate) keeps_version: bool,
+    pub(crate) version: HttpVersion,
     pub(crate) idle: Limit,
     pub(crate) max_duration: Limit,
     pub(crate) max_requests: Option<u32>,
@@ -132,10 +150,9 @@ pub(crate) struct UpstreamTls {
 }
 
 impl HttpPool {
-    pub(super) fn new(is_http2: bool, settings: &ClusterSettings) -> Self {
+    pub(super) fn new(version: HttpVersion, settings: &ClusterSettings) -> Self {
         Self {
-            is_http2,
-            keeps_version: false,
+            version,
             idle: settings.idle,
             max_duration: settings.max_duration,
             max_requests: None,
@@ -143,6 +160,11 @@ impl HttpPool {
             is_per_client: false,
             buffer_bytes: None,
         }
+    }
+
+    /// Returns whether its endpoints accept HTTP/2.
+    pub(crate) fn accepts_http2(&self) -> bool {
+        self.version != HttpVersion::Http1
     }
 
     /// Lets a load balancer of connections choose again for each client, as it would without a proxy.
@@ -251,11 +273,16 @@ impl ClusterPlan {
         PassthroughMatch { host, port, protocol }: &PassthroughMatch,
         proxy: &Proxy,
     ) -> Self {
-        let is_http2 = protocol.is_http().then_some(*protocol != PassthroughProtocol::Http);
-        let name = format!(
-            "meshpassthrough:{}",
-            is_http2.map_or("tcp", |it| if it { "http2" } else { "http" })
-        );
+        let version = match protocol {
+            PassthroughProtocol::Http => Some(HttpVersion::Http1),
+            _ if protocol.is_http() => Some(HttpVersion::Http2),
+            _ => None,
+        };
+        let name = match version {
+            None => "meshpassthrough:tcp",
+            Some(HttpVersion::Http1) => "meshpassthrough:http",
+            Some(_) => "meshpassthrough:http2",
+        };
         let mut cluster = match (host, port) {
             (Host::Name(host), Some(port)) if !host.starts_with('*') => {
                 let cluster = Self::original_destination(&format!("{name}:{host}:{port}").into());
@@ -273,14 +300,14 @@ impl ClusterPlan {
         };
         let settings =
             ClusterSettings::new(cluster.connect_timeout, ClusterSettings::OUTBOUND.idle);
-        cluster.http = is_http2.map(|is_http2| HttpPool::new(is_http2, &settings));
+        cluster.http = version.map(|version| HttpPool::new(version, &settings));
         cluster
     }
 
     /// Returns the cluster of other proxies. They speak HTTP/2, regardless of the service's version.
     pub(super) fn service(name: &Arc<str>, settings: &ClusterSettings, is_remote: bool) -> Self {
         let max_requests = is_remote.then_some(MAX_REQUESTS_PER_CONNECTION);
-        let http = Some(HttpPool { max_requests, ..HttpPool::new(true, settings) });
+        let http = Some(HttpPool { max_requests, ..HttpPool::new(HttpVersion::Http2, settings) });
         Self { http, ..Self::new(name, Discovery::Eds, settings) }
     }
 
@@ -289,7 +316,7 @@ impl ClusterPlan {
         self.includes_unmeshed = true;
 
         let Some(http) = &mut self.http else { return };
-        http.is_http2 = matches!(facts.protocol, Some(Protocol::Http2 | Protocol::Grpc));
+        http.version = facts.protocol.and_then(HttpVersion::of).unwrap_or(HttpVersion::Http1);
         if facts.unmeshed.iter().any(|address| address.is_endpoint) {
             http.separate_clients();
         }
@@ -316,7 +343,7 @@ impl ClusterPlan {
     /// Lifts the limit on HTTP/2 connections to other proxies. One for each instance is always allowed and carries all
     /// requests, so the limit would count only the replaced ones that still have streams, and then block every call.
     pub(super) fn allow_replaced_connections(&mut self) {
-        if self.uses_eds() && self.http.is_some_and(|pool| pool.is_http2) {
+        if self.uses_eds() && self.http.is_some_and(|pool| pool.accepts_http2()) {
             self.limits.connections = None;
         }
     }
@@ -324,8 +351,10 @@ impl ClusterPlan {
     /// Prepares the cluster of a TCP service for the connections that drain after it has stopped being HTTP. Its
     /// applications get their requests as they are sent.
     pub(super) fn keep_http_version(&mut self) {
-        if let Some(pool) = &mut self.http {
-            pool.keeps_version = true;
+        if let Some(pool) = &mut self.http
+            && pool.accepts_http2()
+        {
+            pool.version = HttpVersion::Downstream;
         }
     }
 
@@ -338,7 +367,7 @@ impl ClusterPlan {
         let name = names::application(address.0, address.1, protocol).into();
         Self {
             stat_name: format!("localhost_{}", address.1),
-            http: protocol.is_http().then(|| HttpPool::new(protocol != Protocol::Http, settings)),
+            http: HttpVersion::of(protocol).map(|version| HttpPool::new(version, settings)),
             ..Self::new(&name, Discovery::Static(address), settings)
         }
     }
@@ -347,7 +376,11 @@ impl ClusterPlan {
     pub(super) fn collector(collector: &Collector, server: Server) -> Self {
         let settings =
             ClusterSettings::new(ClusterSettings::OUTBOUND.connect, ClusterSettings::OUTBOUND.idle);
-        let http = Some(HttpPool::new(collector.protocol == CollectorProtocol::Grpc, &settings));
+        let version = match collector.protocol {
+            CollectorProtocol::Grpc => HttpVersion::Http2,
+            _ => HttpVersion::Http1,
+        };
+        let http = Some(HttpPool::new(version, &settings));
         let (name, discovery) =
             (names::collector(collector).into(), Discovery::Servers(vec![server]));
         Self { http, ..Self::new(&name, discovery, &settings) }

@@ -10,7 +10,7 @@ use higuma_policy::services::{ExternalEndpoint, Origination, Pem};
 use higuma_policy::{Destination, Protocol};
 
 use super::cluster::MirrorLimits;
-use super::{ClusterPlan, Discovery, HttpPool, Sidecar, UnmeshedAccess, UpstreamTls};
+use super::{ClusterPlan, Discovery, HttpPool, HttpVersion, Sidecar, UnmeshedAccess, UpstreamTls};
 use crate::names;
 use crate::proxy::{HostPolicy, ListenerRevision, Problem, Proxy};
 use crate::world::{External, Service, ServiceFacts};
@@ -109,8 +109,7 @@ impl ClusterPlan {
         }
         let protocol =
             externals.iter().map(|external| external.protocol).min().unwrap_or(Protocol::Tcp);
-        let mut http =
-            protocol.is_http().then(|| HttpPool::new(protocol != Protocol::Http, settings));
+        let mut http = HttpVersion::of(protocol).map(|version| HttpPool::new(version, settings));
         // The default exists to renew mTLS handshakes.
         let is_default =
             |pool: &&mut HttpPool| pool.max_duration == ClusterSettings::OUTBOUND.max_duration;
@@ -128,7 +127,7 @@ impl ClusterPlan {
 
     pub(super) fn protocol(&self) -> Protocol {
         self.http.map_or(Protocol::Tcp, |pool| {
-            if pool.is_http2 { Protocol::Http2 } else { Protocol::Http }
+            if pool.accepts_http2() { Protocol::Http2 } else { Protocol::Http }
         })
     }
 }

@@ -33,7 +33,7 @@ use higuma_model::{Capability, Key, Kind};
 use higuma_policy::plan::Tracing;
 use higuma_policy::{Context, Note, PolicyName, Selection, Selector, Severity, Tags};
 
-pub(crate) use cluster::{ClusterPlan, Discovery, HttpPool, UpstreamTls};
+pub(crate) use cluster::{ClusterPlan, Discovery, HttpPool, HttpVersion, UpstreamTls};
 pub(crate) use external::{PRIVATE_HEADERS, Server};
 pub(crate) use inbound::InboundLayout;
 pub(crate) use inspect::effective_bytes;

@@ -29,7 +29,7 @@ impl World {
 
         let mut pods = PodsByPorts::new();
         for group in self.meshed_pods.values().flat_map(|pods| &pods.groups) {
-            let calls_all_ports = calls_all || group.is_headless;
+            let calls_all_ports = calls_all || group.is_called_directly;
             if group.mesh != mesh || (!calls_all_ports && listed.is_empty()) {
                 continue;
             }
@@ -55,15 +55,15 @@ impl World {
         let removed = old.iter().filter(|group| !new.contains(group));
         let added = new.iter().filter(|group| !old.contains(group));
 
-        let mut has_headless_by_mesh = BTreeMap::<&str, bool>::new();
+        let mut affects_all_by_mesh = BTreeMap::<&str, bool>::new();
         for group in removed.chain(added) {
-            *has_headless_by_mesh.entry(&group.mesh).or_default() |= group.is_headless;
+            *affects_all_by_mesh.entry(&group.mesh).or_default() |= group.is_called_directly;
         }
 
-        for (name, has_headless) in has_headless_by_mesh {
+        for (name, affects_all) in affects_all_by_mesh {
             let Some(mesh) = self.mesh(name).filter(|mesh| mesh.mtls.sends_tls) else { continue };
             for (key, scope) in &mesh.scopes {
-                if has_headless || scope.has_direct_access {
+                if affects_all || scope.has_direct_access {
                     affected.proxies.insert(key.clone());
                 }
             }

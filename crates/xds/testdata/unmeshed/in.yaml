@@ -55,6 +55,6 @@ ports: [{port: 443, service: kubernetes_default_svc_443, unmeshed: {}}]
 type: MeshedPods
 name: shop
 groups:
-- {mesh: default, isHeadless: true, ports: {db_shop_svc_5432: 5432, db_shop_svc_80: 8080}, addresses: [10.0.0.5, 10.0.0.6]}
+- {mesh: default, isCalledDirectly: true, ports: {db_shop_svc_5432: 5432, db_shop_svc_80: 8080}, addresses: [10.0.0.5, 10.0.0.6]}
 - {mesh: default, ports: {api_shop_svc_80: 8080, api_shop_svc_81: 8081}, addresses: [10.0.0.1, 10.0.0.2]}
-- {mesh: other, isHeadless: true, ports: {old_shop_svc_80: 8080}, addresses: [10.0.0.7]}
+- {mesh: other, isCalledDirectly: true, ports: {old_shop_svc_80: 8080}, addresses: [10.0.0.7]}

@@ -410,7 +410,7 @@ impl Planner<'_> {
         }
 
         set_starting_label(&mut document, proxy);
-        if health::is_on_standby(&report) {
+        if health::is_starting(&report) {
             document.labels.insert(labels::STARTING.to_owned(), "true".to_owned());
         }
         document

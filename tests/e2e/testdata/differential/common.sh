@@ -128,6 +128,8 @@ start_outside() {
     # This port completes a handshake, and is then silent.
     iptables -I INPUT -p tcp --dport 8097 -j DROP
     iptables -I INPUT -p tcp --dport 8097 --syn -j ACCEPT
+    # This one never answers.
+    iptables -I INPUT -p tcp --dport 8098 -j DROP
 
     if has_all_rows; then
         openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=server \

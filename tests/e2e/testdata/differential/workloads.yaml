@@ -371,6 +371,21 @@
     remedy: Wait for a response instead, as `curl` and `pg_isready` do.
     remedied: http $REFUSING:8080 2>/dev/null && echo open || echo closed
 
+- name: send-to-unreachable-server
+  setup: |
+    send_in_time() { # host
+        timeout 3 bash -c "echo request >/dev/tcp/$1/8098" 2>/dev/null && echo sent || echo unsent
+    }
+  call: send_in_time $OUTSIDE
+  expect: unsent
+  difference:
+    description: >-
+      A client's connect timeout never expires, so it sends its request even to a server that is unreachable. The proxy keeps trying for 10 s.
+      **The server can therefore receive a request after its client has given up,** and a client that expects no reply does not notice a loss.
+    output: sent
+    remedy: Exclude the destination, or make the requests idempotent.
+    remedied: send_in_time $EXCLUDED
+
 - name: tcp-keepalive
   pace: once
   setup: |

@@ -141,6 +141,7 @@ async fn plugin_needs_nothing_from_the_node_and_distrusts_annotations() -> Resul
     let meshed = node.add("/pod", &calls).await?;
     assert!(meshed.starts_with(&outside), "{meshed}");
     assert!(meshed.contains("7001") && !meshed.contains("7002"), "{meshed}");
+    assert!(meshed.contains("chain early_close"), "the optional rules are missing: {meshed}");
 
     for (namespace, settings, error) in [
         ("/proc/self/ns/net", json!({}), "the node's own network"),

@@ -211,7 +211,7 @@ async fn reports_that_change_nothing_count_toward_the_rate() {
             port,
             address: String::new(),
             ready: true,
-            on_standby: false,
+            is_starting: false,
             service_address: None,
         };
         fixture.connected.get_mut(&key).unwrap().set_report(&[health].into());
@@ -296,7 +296,7 @@ fn keeps_stored_health_during_start_grace() {
     };
     let (port, address) = (80, String::new());
     let unready =
-        InboundHealth { port, address, ready: false, on_standby: false, service_address: None };
+        InboundHealth { port, address, ready: false, is_starting: false, service_address: None };
     fixture.connected.get_mut(&key).unwrap().set_report(&[unready].into());
     fixture.step(40, "before");
     assert!(!is_ready(&fixture));

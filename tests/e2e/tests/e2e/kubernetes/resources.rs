@@ -25,7 +25,7 @@ pub(super) async fn check_rendering(cluster: &Cluster) -> Result<()> {
     let zone = json!({"podSecurity": {"enabled": true}, "egress": {"enabled": true}, "ingress": {"enabled": true, "publicPort": 443, "publicAddress": "a.test"}, "controlPlane": {
         "replicas": 3, "kdsGlobalAddress": "g:1", "tls": {"join": {"ca": "a\nb", "cert": "c", "key": "k"}},
         "quotas": ["zone.services=9", "mesh.subsets=8"], "namespaceCapabilities": [], "systemNamespaces": ["a"],
-        "envVars": {"HIGUMA_LOG": "debug"}, "tolerations": [{"operator": "Exists"}]}});
+        "envVars": {"HIGUMA_LOG": "debug", "LARGE": 10_000_000}, "tolerations": [{"operator": "Exists"}]}});
     let global = json!({"controlPlane": {"mode": "global", "tls": {"extraNames": ["a", "b"]}}});
     let [helm, own] =
         ["helm template higuma deploy/chart --include-crds", "higuma install control-plane"];
