@@ -1,4 +1,4 @@
-# Require TLS 1.3 between proxies.
+# Require TLS 1.3 between proxies. In a mesh with traffic, first apply it with `max` instead of `min`.
 type: MeshTLS
 mesh: default
 name: all

@@ -40,14 +40,31 @@ fn parse_yaml(text: &str) -> Result<Value, String> {
     serde_saphyr::from_str_with_options(text, options).map_err(|error| error.to_string())
 }
 
-/// Turns `a.b=c` into `{a: {b: c}}`.
+/// Turns `a.b=c` into `{a: {b: c}}`. As in Helm, `\.` is a dot within a key.
 fn parse_value(text: &str) -> Result<Value, String> {
     let (path, value) = text.split_once('=').ok_or("expected PATH=VALUE")?;
     // As in Helm, a version such as 1.10 is a string.
     let parsed = parse_yaml(value).ok().filter(|parsed| !parsed.is_null() && !parsed.is_f64());
-    Ok(path
-        .rsplit('.')
-        .fold(parsed.unwrap_or_else(|| value.into()), |value, name| json!({name: value})))
+    let mut nested = parsed.unwrap_or_else(|| value.into());
+    for key in split_path(path).into_iter().rev() {
+        nested = json!({key: nested});
+    }
+    Ok(nested)
+}
+
+fn split_path(path: &str) -> Vec<String> {
+    let mut keys = Vec::new();
+    let mut key = String::new();
+    let mut characters = path.chars();
+    while let Some(character) = characters.next() {
+        match character {
+            '\\' => key.extend(characters.next()),
+            '.' => keys.push(std::mem::take(&mut key)),
+            _ => key.push(character),
+        }
+    }
+    keys.push(key);
+    keys
 }
 
 pub(crate) fn control_plane(args: &ControlPlaneArgs) -> Result<(), Failure> {
@@ -63,4 +80,15 @@ pub(crate) fn control_plane(args: &ControlPlaneArgs) -> Result<(), Failure> {
     let objects = objects.map_err(|error| Failure::error(error.to_string()))?;
     let header = format!("apiVersion: v1\nkind: Namespace\nmetadata: {{name: {namespace:?}}}");
     print(format!("{header}\n{}{}", higuma_kubernetes::crds(), objects.trim()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escaped_dot_is_part_of_a_key() {
+        let value = parse_value(r"commonLabels.example\.com/team=shop");
+        assert_eq!(value, Ok(json!({"commonLabels": {"example.com/team": "shop"}})));
+    }
 }

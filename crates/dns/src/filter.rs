@@ -22,7 +22,7 @@ use higuma_model::vip;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::codec::LengthDelimitedCodec;
 
 use crate::{reply, tcp};
@@ -34,8 +34,13 @@ const MESH_LIMITS: Limits = Limits { lookups: 64, queries: 2048 };
 /// Envoy derives one timeout from the latency of all names, which can be as short as 250 ms. A slower name gets its
 /// previous answer, so that the quick names of one mesh cannot make it fail forever.
 const QUICK_LOOKUP: Duration = Duration::from_millis(150);
-/// How long that answer is kept. Envoy asks every 5 seconds.
-const MAX_ANSWER_AGE: Duration = Duration::from_secs(60);
+/// How long that answer is kept after the last lookup of its name, even one that failed. Envoy asks every 5 seconds.
+const MAX_UNUSED_TIME: Duration = Duration::from_secs(60);
+/// With this many previous answers, further ones are kept only if they were slow, which limits their rate.
+const MAX_QUICK_ANSWERS: usize = 16_384;
+/// A sidecar applies no other cluster until the [`FilteredName`]s of a new one have a response. So their queries fail
+/// once a lookup has taken this long, and Envoy repeats them.
+const MAX_WARMING: Duration = Duration::from_millis(500);
 /// Envoy has retried a query by then.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 /// Envoy uses one, and only while it has queries.
@@ -75,42 +80,85 @@ struct Response {
 
 type Answer = Result<Vec<IpAddr>, ResponseCode>;
 
-/// The lookups in progress and the latest slow answers, by the name in the query.
+/// The lookups in progress and the latest answers, by the name in the query.
+///
+/// A policy change makes Envoy replace a cluster, and resolve its names again. That must not fail while the name server
+/// is down. At an egress, which has no servers meanwhile, it must not wait for the name server either.
 #[derive(Default)]
 struct Lookups {
-    running: HashMap<String, watch::Receiver<Option<Answer>>>,
-    slow: HashMap<String, SlowAnswer>,
+    running: HashMap<String, Lookup>,
+    previous: HashMap<String, PreviousAnswer>,
     /// These outlive their queries.
     tasks: JoinSet<()>,
 }
 
-struct SlowAnswer {
+/// A lookup in progress.
+#[derive(Clone)]
+struct Lookup {
+    answer: watch::Receiver<Option<Answer>>,
+    started_at: Instant,
+}
+
+impl Lookup {
+    async fn wait(&mut self) -> Answer {
+        match self.answer.wait_for(Option::is_some).await.as_deref() {
+            Ok(Some(answer)) => answer.clone(),
+            _ => Err(ResponseCode::ServFail),
+        }
+    }
+}
+
+struct PreviousAnswer {
     answer: Answer,
-    received_at: Instant,
+    requested_at: Instant,
+    last_lookup_at: Instant,
+}
+
+impl PreviousAnswer {
+    fn is_in_use(&self) -> bool {
+        self.last_lookup_at.elapsed() < MAX_UNUSED_TIME
+    }
+
+    /// Envoy's periodic query comes just after this has ended, and so waits for a new answer.
+    fn is_fresh(&self) -> bool {
+        self.answer.is_ok() && self.requested_at.elapsed() < Duration::from_secs(TTL_S.into())
+    }
 }
 
 impl Lookups {
-    fn finish(&mut self, name: String, answer: &Answer, duration: Duration) {
+    fn finish(&mut self, name: String, answer: &Answer, requested_at: Instant) {
+        let now = Instant::now();
         self.running.remove(&name);
         if *answer == Err(ResponseCode::ServFail) {
-            return;
-        }
-        self.slow.remove(&name);
-        if duration < QUICK_LOOKUP {
+            if let Some(previous) = self.previous.get_mut(&name).filter(|it| it.is_in_use()) {
+                previous.last_lookup_at = now;
+            }
             return;
         }
 
         // Sweeping only a full table keeps this cheap with thousands of names.
-        if self.slow.len() == self.slow.capacity() {
-            self.slow.retain(|_, slow| slow.received_at.elapsed() < MAX_ANSWER_AGE);
-            self.slow.reserve(self.slow.len());
+        self.previous.remove(&name);
+        if self.previous.len() == self.previous.capacity() {
+            self.previous.retain(|_, previous| previous.is_in_use());
+            self.previous.reserve(self.previous.len());
         }
-        self.slow.insert(name, SlowAnswer { answer: answer.clone(), received_at: Instant::now() });
+
+        let has_room = self.previous.len() < MAX_QUICK_ANSWERS;
+        if now - requested_at >= QUICK_LOOKUP || (answer.is_ok() && has_room) {
+            let answer = answer.clone();
+            self.previous
+                .insert(name, PreviousAnswer { answer, requested_at, last_lookup_at: now });
+        }
     }
 
     fn previous_answer(&self, name: &str) -> Option<Answer> {
-        let slow = self.slow.get(name)?;
-        (slow.received_at.elapsed() < MAX_ANSWER_AGE).then(|| slow.answer.clone())
+        let previous = self.previous.get(name)?;
+        previous.is_in_use().then(|| previous.answer.clone())
+    }
+
+    fn fresh_answer(&self, name: &str) -> Option<Answer> {
+        let previous = self.previous.get(name)?;
+        previous.is_fresh().then(|| previous.answer.clone())
     }
 }
 
@@ -232,17 +280,29 @@ impl FilteringResolver {
 
     async fn answer(self: &Arc<Self>, name: &str) -> Answer {
         let mut lookup = self.start_lookup(name);
-        let is_slow = timeout(QUICK_LOOKUP, lookup.wait_for(Option::is_some)).await.is_err();
+        if let Some(fresh) = self.lookups().fresh_answer(name) {
+            return fresh;
+        }
+
+        let is_slow = timeout_at(lookup.started_at + QUICK_LOOKUP, lookup.wait()).await.is_err();
         if is_slow && let Some(previous) = self.lookups().previous_answer(name) {
             return previous;
         }
 
-        let answer = lookup.wait_for(Option::is_some).await;
-        answer.ok().and_then(|answer| answer.clone()).unwrap_or(Err(ResponseCode::ServFail))
+        let answer = if FilteredName::parse(name).is_some() {
+            let deadline = lookup.started_at + MAX_WARMING;
+            timeout_at(deadline, lookup.wait()).await.unwrap_or(Err(ResponseCode::ServFail))
+        } else {
+            lookup.wait().await
+        };
+        if answer == Err(ResponseCode::ServFail) {
+            return self.lookups().previous_answer(name).unwrap_or(answer);
+        }
+        answer
     }
 
     /// Starts a lookup unless one is running. Both address families and Envoy's retries share it.
-    fn start_lookup(self: &Arc<Self>, name: &str) -> watch::Receiver<Option<Answer>> {
+    fn start_lookup(self: &Arc<Self>, name: &str) -> Lookup {
         let mut lookups = self.lookups();
         if let Some(running) = lookups.running.get(name) {
             return running.clone();
@@ -251,17 +311,18 @@ impl FilteringResolver {
         let (sender, receiver) = watch::channel(None);
         let resolver = self.clone();
         let name = name.to_owned();
-        lookups.running.insert(name.clone(), receiver.clone());
+        let started_at = Instant::now();
+        let lookup = Lookup { answer: receiver, started_at };
+        lookups.running.insert(name.clone(), lookup.clone());
         while lookups.tasks.try_join_next().is_some() {}
         lookups.tasks.spawn(async move {
-            let start = Instant::now();
             let FilteredName { host, mesh } =
                 FilteredName::parse(&name).unwrap_or(FilteredName { host: &name, mesh: "" });
             let answer = resolver.lookup(host, mesh).await.map_err(|error| response_code(&error));
-            resolver.lookups().finish(name, &answer, start.elapsed());
+            resolver.lookups().finish(name, &answer, started_at);
             sender.send_replace(Some(answer));
         });
-        receiver
+        lookup
     }
 
     fn lookups(&self) -> MutexGuard<'_, Lookups> {
@@ -429,6 +490,45 @@ mod tests {
 
         let _slots = block_lookups().await;
         assert_eq!(resolver.answer(NAME).await, Ok(vec![NAME.parse().unwrap()]));
+    }
+
+    #[tokio::test]
+    async fn quick_answer_serves_the_next_query_at_once_and_outlasts_an_outage() {
+        const NAME: &str = "192.0.2.1";
+        let expected = Ok(vec![NAME.parse().unwrap()]);
+        let resolver = FilteringResolver::new(|_, _| {});
+        assert_eq!(resolver.answer(NAME).await, expected);
+
+        tokio::time::pause();
+        let blockers = (0..DOMAIN_LIMITS.lookups).map(|_| resolver.slots(NAME, ""));
+        let _slots = futures::future::join_all(blockers).await;
+        let start = Instant::now();
+        assert_eq!(resolver.answer(NAME).await, expected);
+        assert_eq!(start.elapsed(), Duration::ZERO);
+
+        while start.elapsed() < 2 * MAX_UNUSED_TIME {
+            tokio::time::advance(MAX_WAIT).await;
+            assert_eq!(resolver.answer(NAME).await, expected);
+        }
+
+        tokio::time::advance(2 * MAX_UNUSED_TIME).await;
+        assert_eq!(resolver.answer(NAME).await, Err(ResponseCode::ServFail));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_filtered_name_fails_soon_even_if_envoy_retries() {
+        const HOST: &str = "slow.test";
+        let name = filtered_name(HOST, "default");
+        let mesh = FilteredName::parse(&name).unwrap().mesh;
+        let resolver = FilteringResolver::new(|_, _| {});
+        let blockers = (0..DOMAIN_LIMITS.lookups).map(|_| resolver.slots(HOST, mesh));
+        let _slots = futures::future::join_all(blockers).await;
+
+        let start = Instant::now();
+        for _ in 0..4 {
+            assert_eq!(resolver.answer(&name).await, Err(ResponseCode::ServFail));
+        }
+        assert!(start.elapsed() < 2 * MAX_WARMING, "{:?}", start.elapsed());
     }
 
     #[tokio::test]

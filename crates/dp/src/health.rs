@@ -253,10 +253,9 @@ impl Prober {
             return Some(is_up);
         }
 
-        // A shorter timeout finds a hanging application sooner.
+        // With a shorter timeout, probes could arrive faster than a busy application answers them.
         let source = Some(TransparentProxying::PROBE_SOURCE);
-        let repeated =
-            try_connect(address, source, with(Accepted::Success), self.timeout / 2).await;
+        let repeated = try_connect(address, source, with(Accepted::Success), self.timeout).await;
         Some(repeated == Some(true))
     }
 }

@@ -271,7 +271,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         notes.push("Waiting for the container kuma-sidecar: see its log.".to_owned());
     } else if !args.wait {
         let user = &args.proxy_user;
-        notes.push(format!("Connections fail until `higuma dp run` runs as user {user}."));
+        notes.push(format!("Connections fail unless `higuma dp run` runs as user {user}."));
     }
     Ok(Outcome { output: "transparent proxy installed".to_owned(), notes })
 }

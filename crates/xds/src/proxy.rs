@@ -50,7 +50,7 @@ pub struct Proxy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ListenerRevision {
     V1,
-    /// Adds internal listeners, isolates HTTP/2 streams, hides timeouts from outlier detection, and samples traces regardless of request IDs.
+    /// Adds internal listeners, isolates HTTP/2 streams and TCP clients, hides timeouts from outlier detection, and samples traces regardless of request IDs.
     V2,
 }
 

@@ -112,11 +112,15 @@ pub(super) fn proxy_uid() -> Result<u32> {
 
 /// Returns the timeouts of this network namespace that the rules must keep.
 pub(super) fn tracking_timeouts() -> Vec<TrackingTimeout> {
+    /// The kernel's default. Unlike other connections, a redirected one is reset once its entry has expired.
+    const MIN_ESTABLISHED_SECS: u32 = 5 * 24 * 60 * 60;
+
     let mut timeouts = Vec::new();
     for state in ["syn_recv", "established", "fin_wait", "close_wait", "last_ack", "time_wait"] {
         let path = format!("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_{state}");
         if let Ok(Ok(seconds)) = std::fs::read_to_string(path).map(|text| text.trim().parse()) {
-            timeouts.push(TrackingTimeout { state, seconds });
+            let minimum = if state == "established" { MIN_ESTABLISHED_SECS } else { 0 };
+            timeouts.push(TrackingTimeout { state, seconds: minimum.max(seconds) });
         }
     }
     timeouts

@@ -305,6 +305,10 @@ impl Rules {
     /// Envoy drops a connection whose FIN arrives before it has looked for a TLS handshake. So the first FIN of a
     /// connection without a reply is removed from its packet. The client repeats it after about 200 ms.
     fn early_close_script(&self) -> String {
+        /// Sets the flags to PSH and ACK. `tcp flags set` also writes the header's length, which some kernels refuse.
+        /// If the unchanged checksum has yet to be verified, the packet is dropped instead.
+        const REMOVE_FIN: &str = "@th,104,8 set 0x18";
+
         let port = self.inbound_port;
         let mut rules = vec![
             "meta l4proto != tcp return".to_owned(),
@@ -321,7 +325,9 @@ impl Rules {
             );
             let client = format!("{ip} saddr . tcp sport");
             rules.push(format!("{client} @closing{version} return"));
-            rules.push(format!("add @closing{version} {{ {client} }} tcp flags set psh | ack"));
+            rules.push(format!("add @closing{version} {{ {client} }} {REMOVE_FIN} return"));
+            // A kernel can refuse that for each packet. Dropping it saves the data of all earlier ones.
+            rules.push(format!("{client} @closing{version} drop"));
         }
 
         let chain = Chain::new("early_close", "filter hook input priority 1010", rules);

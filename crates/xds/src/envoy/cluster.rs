@@ -153,7 +153,7 @@ pub(crate) fn have_different_servers(first: &str, second: &str) -> bool {
 }
 
 fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
-    use pb::cluster::{ClusterDiscoveryType, DiscoveryType, DnsLookupFamily, EdsClusterConfig};
+    use pb::cluster::{ClusterDiscoveryType, DiscoveryType, EdsClusterConfig};
     let (kind, hosts) = match &plan.discovery {
         Discovery::Eds => {
             cluster.eds_cluster_config =
@@ -185,9 +185,7 @@ fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
             if servers.iter().all(|server| server.host.parse::<IpAddr>().is_ok()) {
                 (DiscoveryType::Static, Some(hosts))
             } else {
-                // A slow resolver must not delay the listeners.
-                cluster.wait_for_warm_on_init = boolean(false);
-                cluster.dns_lookup_family = DnsLookupFamily::V4Preferred.into();
+                configure_lookups(cluster, plan, servers);
                 (DiscoveryType::StrictDns, Some(hosts))
             }
         }
@@ -206,6 +204,18 @@ fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
             ..Default::default()
         }
     });
+}
+
+fn configure_lookups(cluster: &mut pb::Cluster, plan: &ClusterPlan, servers: &[Server]) {
+    cluster.dns_lookup_family = pb::cluster::DnsLookupFamily::V4Preferred.into();
+
+    // A cluster that does not wait for its names replaces its predecessor while it has no servers. One that waits holds up
+    // all other changes, which the agent limits for filtered names. At an egress, those belong to other meshes.
+    let is_limited =
+        |server: &Server| server.filtered_name.is_some() || server.host.parse::<IpAddr>().is_ok();
+    if plan.mesh.is_some() || !servers.iter().all(is_limited) {
+        cluster.wait_for_warm_on_init = boolean(false);
+    }
 }
 
 /// Returns the endpoint of a server, and adds its TLS settings to the cluster.

@@ -6,14 +6,19 @@ use envoy_types::pb::envoy::config::core::v3::{
     ConfigSource, ExtensionConfigSource, TypedExtensionConfig,
 };
 use envoy_types::pb::envoy::config::listener::v3::{Filter, filter::ConfigType};
+use envoy_types::pb::envoy::extensions::filters::common::set_filter_state::v3::FilterStateValue;
+use envoy_types::pb::envoy::extensions::filters::common::set_filter_state::v3::filter_state_value::{
+    Key, SharedWithUpstream, Value,
+};
 use envoy_types::pb::envoy::extensions::filters::network::rbac::v3::Rbac;
+use envoy_types::pb::envoy::extensions::filters::network::set_filter_state::v3::Config as SetFilterState;
 use envoy_types::pb::envoy::extensions::filters::network::tcp_proxy::v3::{
     TcpProxy, UpstreamConnectMode, tcp_proxy,
 };
 use envoy_types::pb::google::protobuf::Any;
 use higuma_policy::plan::Limit;
 
-use super::message::{ads, limit, pack, seconds, uint32};
+use super::message::{ads, limit, pack, seconds, text_format, uint32};
 use super::rbac::{self, RbacRules};
 use super::{access_log, failures, handshake};
 use crate::config::{Encoded, NamedResource, References};
@@ -47,6 +52,22 @@ pub(super) fn in_listener(plan: &FilterPlan, ecds: bool, refs: &mut References) 
 
 pub(super) fn inline(name: &str, config: Any) -> Filter {
     Filter { name: name.to_owned(), config_type: Some(ConfigType::TypedConfig(config)) }
+}
+
+/// Returns a filter that gives each connection of the TCP proxy after it a connection pool of its own.
+///
+/// A shared pool gives a new connection to the client that has waited longest, and fails all its clients after one
+/// timeout. Behind a cluster IP or a load balancer, a single silent server would then fail the calls to the others.
+pub(super) fn separate_clients() -> Filter {
+    let pool_key = FilterStateValue {
+        key: Some(Key::ObjectKey("higuma.client".to_owned())),
+        factory_key: "envoy.hashable_string".to_owned(),
+        value: Some(Value::FormatString(text_format("%CONNECTION_ID%".to_owned()))),
+        shared_with_upstream: SharedWithUpstream::Once.into(),
+        ..Default::default()
+    };
+    let config = SetFilterState { on_new_connection: vec![pool_key], ..Default::default() };
+    inline("envoy.filters.network.set_filter_state", pack(config))
 }
 
 fn config(plan: &FilterPlan) -> (Any, References) {

@@ -98,8 +98,8 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             let mut refs = References::default();
             let rbac =
                 Vec::from_iter(rbac.iter().map(|rbac| filter::in_listener(rbac, *ecds, &mut refs)));
-            let proxy = filter::in_listener(proxy, *ecds, &mut refs);
-            let filters = |mtls| rbac.iter().filter(|_| mtls).chain([&proxy]).cloned().collect();
+            let proxy = tcp_filters(plan, filter::in_listener(proxy, *ecds, &mut refs));
+            let filters = |mtls| rbac.iter().filter(|_| mtls).chain(&proxy).cloned().collect();
             let mut listener = listener(plan, filters);
             listener
                 .access_log
@@ -111,8 +111,8 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
         }
         Handler::Direct { proxy, ecds } => {
             let mut refs = References::default();
-            let proxy = filter::in_listener(proxy, *ecds, &mut refs);
-            let mut listener = listener(plan, |_| vec![proxy.clone()]);
+            let proxy = tcp_filters(plan, filter::in_listener(proxy, *ecds, &mut refs));
+            let mut listener = listener(plan, |_| proxy.clone());
             // If the address is one of this host's, the proxy's own connection arrives here again.
             let source_type = pb::filter_chain_match::ConnectionSourceType::External.into();
             listener.filter_chains[0].filter_chain_match =
@@ -135,6 +135,10 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
         Handler::Sni(clusters, chains) => by_sni(plan, clusters, chains),
     };
     (plan.name().into(), encoded)
+}
+
+fn tcp_filters(plan: &ListenerPlan, proxy: pb::Filter) -> Vec<pb::Filter> {
+    if plan.separates_clients { vec![filter::separate_clients(), proxy] } else { vec![proxy] }
 }
 
 fn http_filters(

@@ -105,6 +105,15 @@ pub(super) fn listener(
         };
         add(conditions(entry), chain);
     }
+    if plan.separates_clients {
+        for chain in &mut chains {
+            let is_tcp = chain.filters.iter().any(|filter| filter.name == names::TCP_PROXY_FILTER);
+            if is_tcp && chain.name != names::inspection(plan.address.0) {
+                chain.filters.insert(0, filter::separate_clients());
+            }
+        }
+    }
+
     let on_no_match = Some(Box::new(select(chains[0].name.clone())));
     let matcher_type = (!matchers.is_empty()).then(|| first_of(matchers));
     (listener.filter_chains, listener.filter_chain_matcher) =

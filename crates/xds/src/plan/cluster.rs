@@ -26,8 +26,7 @@ const CONNECTION_SHARES: u32 = 4;
 const INGRESS_CONNECT_TIMEOUT: Duration = Duration::from_millis(750);
 /// Connect timeout of a [timer](ClusterPlan::timer).
 const TIMER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Envoy gives a new connection to the client that has waited longest, even if that has given up. So after a server's
-/// outage, new calls wait behind abandoned ones for up to this long.
+/// A server can receive a request for this long after its client has given up.
 const PASSTHROUGH_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connections to a service in other zones are replaced after this many requests, because an ingress
 /// balances connections. Each handshake costs about two milliseconds of CPU time.

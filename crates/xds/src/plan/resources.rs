@@ -46,6 +46,8 @@ pub(crate) struct ListenerPlan {
     pub(crate) revision: ListenerRevision,
     /// See [`Proxy::limits_connections`].
     pub(crate) limits_connections: bool,
+    /// Whether each TCP client waits only for its own connection to the server.
+    pub(crate) separates_clients: bool,
     /// Whether a producer policy has set its timeouts.
     pub(crate) has_producer_timeouts: bool,
     /// For an outbound, the sorted hashes of the external services that the sidecar connects to itself.
@@ -103,6 +105,9 @@ impl ListenerPlan {
         address: Address,
         handler: Handler,
     ) -> Self {
+        // Only an Envoy that checks handshakes is known to have the filter state for this.
+        let can_separate_clients =
+            proxy.revision >= ListenerRevision::V2 && proxy.enforcement.checks_handshake();
         Self {
             direction,
             address,
@@ -116,6 +121,7 @@ impl ListenerPlan {
             is_internal: false,
             revision: proxy.revision,
             limits_connections: proxy.limits_connections,
+            separates_clients: can_separate_clients && direction == Direction::Outbound,
             has_producer_timeouts: false,
             external_servers: Vec::new(),
             unmeshed: None,

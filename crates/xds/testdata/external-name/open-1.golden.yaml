@@ -311,6 +311,16 @@ listeners:
             value: outbound:passthrough:ipv4
     filterChains:
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
@@ -320,6 +330,16 @@ listeners:
           statPrefix: outbound_passthrough_ipv4
       name: outbound:passthrough:ipv4
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
@@ -337,6 +357,16 @@ listeners:
           statPrefix: no-backend_
       name: NotReachable
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - name: envoy.filters.network.set_filter_state
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
@@ -386,6 +416,16 @@ listeners:
             value: plaintext
     filterChains:
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - configDiscovery:
           configSource:
             ads: {}

@@ -362,6 +362,16 @@ listeners:
           statPrefix: outbound_inspection_ipv4
       name: outbound:inspection:ipv4
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
@@ -396,6 +406,16 @@ listeners:
             value: plaintext
     filterChains:
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - configDiscovery:
           configSource:
             ads: {}
@@ -500,6 +520,16 @@ listeners:
             value: NoPassthroughMatch
     filterChains:
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
@@ -517,6 +547,16 @@ listeners:
           statPrefix: no-backend_
       name: NoPassthroughMatch
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - name: envoy.filters.network.set_filter_state
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
@@ -549,6 +589,16 @@ listeners:
           statPrefix: outbound_passthrough_name
       name: outbound:passthrough:name:pay.example.com
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy

@@ -493,6 +493,16 @@ listeners:
             value: outbound:passthrough:ipv4
     filterChains:
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
@@ -502,6 +512,16 @@ listeners:
           statPrefix: outbound_passthrough_ipv4
       name: outbound:passthrough:ipv4
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
@@ -536,6 +556,16 @@ listeners:
             value: plaintext
     filterChains:
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - configDiscovery:
           configSource:
             ads: {}
@@ -562,6 +592,16 @@ listeners:
             value: plaintext
     filterChains:
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - configDiscovery:
           configSource:
             ads: {}
@@ -587,6 +627,16 @@ listeners:
             value: outbound:passthrough:ipv6
     filterChains:
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy

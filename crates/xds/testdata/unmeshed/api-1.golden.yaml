@@ -464,6 +464,16 @@ listeners:
             value: plaintext
     filterChains:
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - configDiscovery:
           configSource:
             ads: {}
@@ -490,6 +500,16 @@ listeners:
             value: plaintext
     filterChains:
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - configDiscovery:
           configSource:
             ads: {}
@@ -581,6 +601,16 @@ listeners:
             value: outbound:passthrough:ipv4
     filterChains:
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
@@ -590,6 +620,16 @@ listeners:
           statPrefix: outbound_passthrough_ipv4
       name: outbound:passthrough:ipv4
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
@@ -607,6 +647,16 @@ listeners:
           statPrefix: no-backend_
       name: NotReachable
     - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy

@@ -649,9 +649,9 @@
   difference:
     description: >-
       In permissive mode, a plaintext connection is dropped if its client closes its side before it has sent five bytes. One that sends more and closes at once
-      loses it only if the proxy takes more than 200 ms to accept it, or if the kernel cannot rewrite packets.
+      loses it only if the proxy takes more than 200 ms to accept it, or if the kernel cannot rewrite packets. The same applies to pods.
     output: ''
-    remedy: List the port in `--exclude-inbound-ports` while it has such callers.
+    remedy: List the port in `--exclude-inbound-ports`, or in the annotation `traffic.kuma.io/exclude-inbound-ports`, while it has such callers.
     remedied: socat -t 20 - TCP:$SERVER:7002 </dev/null
 
 - name: udp-by-mesh-name

@@ -248,6 +248,49 @@ async fn check_egress(lab: &Lab) -> Result<()> {
 }
 
 #[tokio::test]
+async fn policy_change_fails_no_call_to_a_host_name() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("dnsmasq"));
+    let topology = Topology::new()
+        .zone("solo", 1)
+        .workload("solo", Workload::new("web").upstream("outside"))
+        .workload("solo", Workload::new("api").transparent());
+    let lab = Lab::namespaces(topology).await?;
+    lab.apply(&format!("{MTLS_MESH}    mode: PERMISSIVE")).await?;
+
+    let flags = format!(
+        "--keep-in-foreground --no-resolv --no-hosts --conf-file= --pid-file= --user=root \
+         --local=/#/ --address=/outside.test/{}",
+        lab.address("api")?
+    );
+    let mut dnsmasq = lab.exec("solo", "dnsmasq").args(flags.split(' ')).into_command()?;
+    let mut name_server = dnsmasq.kill_on_drop(true).spawn()?;
+    lab.set_resolv_conf("web", &format!("nameserver {}\n", lab.address("solo")?))?;
+    lab.restart("web-dp").await?;
+
+    let service = json!({
+        "type": "ExternalService", "name": "outside",
+        "tags": {"kuma.io/service": "outside", "kuma.io/protocol": "http"},
+        "networking": {"address": "outside.test:8080"},
+    });
+    apply(&lab, &[service]).await?;
+    wait_status(&lab, "web", "outside", 200).await?;
+
+    let load = Load::start(&lab, &[("web", "outside")])?;
+    for seconds in 10..20 {
+        if seconds == 15 {
+            name_server.kill().await?;
+        }
+
+        let timeouts = json!({"connectionTimeout": format!("{seconds}s")});
+        let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": timeouts}]});
+        apply(&lab, &[json!({"type": "MeshTimeout", "name": "all", "spec": spec})]).await?;
+        load.wait_for("web", "api", 5).await?;
+    }
+    load.finish().await?;
+    lab.finish()
+}
+
+#[tokio::test]
 async fn wait_includes_the_secrets_of_new_services() -> Result<()> {
     let topology = Topology::new().globals(1).zone("east", 1).egress("east");
     let lab = Lab::loopback(topology.manifests(&[MTLS_MESH])).await?;

@@ -301,12 +301,18 @@ async fn plaintext_client_can_send_and_close_at_once() -> Result<()> {
     let inbound = (lab.address("sink")?, 8080);
     let client = lab.network("solo")?;
 
-    // A proxy that stalls for 200 ms still loses some. Without the rule for early closes, it loses most.
+    // The pause makes each FIN arrive before the proxy looks. If it lasts 200 ms, the proxy still loses some.
     eventually("all messages of a batch arrive", || async {
         let message = rand::random::<u64>().to_be_bytes();
-        for _ in 0..CLIENTS {
-            client.enter(|| TcpStream::connect(inbound)?.write_all(&message))?;
-        }
+        lab.pause("sink-dp")?;
+        let sent = client.enter(|| {
+            for _ in 0..CLIENTS {
+                TcpStream::connect(inbound)?.write_all(&message)?;
+            }
+            Ok(())
+        });
+        lab.resume("sink-dp")?;
+        sent?;
 
         let mut received = 0;
         while received < CLIENTS {
@@ -319,6 +325,61 @@ async fn plaintext_client_can_send_and_close_at_once() -> Result<()> {
     })
     .await?;
     lab.finish()
+}
+
+/// Behind a cluster IP or a load balancer, one connection can hang while the next succeeds.
+#[tokio::test]
+async fn unanswered_connection_does_not_delay_the_next() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    let web = Workload::new("web").transparent();
+    let lab = Lab::namespaces(Topology::new().zone("solo", 1).workload("solo", web)).await?;
+    let outside = lab.address("solo")?;
+    let external = json!({
+        "type": "ExternalService", "mesh": "default", "name": "balanced",
+        "tags": {"kuma.io/service": "balanced"},
+        "networking": {"address": format!("{outside}:7001")},
+    });
+    lab.apply(&external.to_string()).await?;
+    let vip = resolve(&lab, "web", "balanced.mesh").await?;
+
+    check_independent_connections(&lab, &format!("{outside}:7000"), 7000).await?;
+    check_independent_connections(&lab, &format!("{vip}:80"), 7001).await?;
+    lab.finish()
+}
+
+/// Connects twice to `destination`, which leads to `port` of the zone's host. That never answers the first connection.
+async fn check_independent_connections(lab: &Lab, destination: &str, port: u16) -> Result<()> {
+    let outside = lab.network("solo")?;
+    let server = outside.enter(|| TcpListener::bind(("0.0.0.0", port)))?;
+    server.set_nonblocking(true)?;
+    let server = tokio::net::TcpListener::from_std(server)?;
+
+    let table = format!("balancer{port}");
+    let rules = format!(
+        "table inet {table} {{
+             set silent {{ type inet_service; flags dynamic; size 1; }}
+             chain input {{
+                 type filter hook input priority 0;
+                 tcp dport {port} add @silent {{ tcp sport }} drop
+             }}
+         }}"
+    );
+    outside.configure("nft -f -", &rules)?;
+
+    let mut first = lab.network("web")?.enter(|| TcpStream::connect(destination))?;
+    first.write_all(b"1")?;
+    let silent_ports = || lab.exec("solo", "nft").args(["list", "set", "inet", &table, "silent"]);
+    eventually("the proxy connects", || silent_ports().prints("elements")).await?;
+
+    let mut second = lab.network("web")?.enter(|| TcpStream::connect(destination))?;
+    second.write_all(b"2")?;
+    let (mut accepted, _) = timeout(Duration::from_secs(60), server.accept()).await??;
+    let client = char::from(accepted.read_u8().await?);
+    ensure!(
+        client == '2',
+        "the connection for the second client of {destination} went to the first"
+    );
+    Ok(())
 }
 
 /// Calls `api` through an interface that has no address.
