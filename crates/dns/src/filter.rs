@@ -9,7 +9,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs as _, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ const MAX_UNUSED_TIME: Duration = Duration::from_secs(60);
 const MAX_QUICK_ANSWERS: usize = 16_384;
 /// A sidecar applies no other cluster until the [`FilteredName`]s of a new one have a response. So their queries fail
 /// once a lookup has taken this long, and Envoy repeats them.
-const MAX_WARMING: Duration = Duration::from_millis(500);
+const MAX_WARMING: Duration = Duration::from_secs(3);
 /// Envoy has retried a query by then.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 /// Envoy uses one, and only while it has queries.
@@ -364,11 +364,10 @@ impl FilteringResolver {
         let (sender, receiver) = oneshot::channel();
         let host = host.to_owned();
         std::thread::Builder::new().name("resolver".to_owned()).spawn(move || {
-            drop(sender.send((host, 0).to_socket_addrs()));
+            drop(sender.send(resolve(&host)));
         })?;
 
-        let addresses = receiver.await.map_err(io::Error::other)??;
-        let mut ips: Vec<_> = addresses.map(|address| address.ip()).collect();
+        let mut ips = receiver.await.map_err(io::Error::other)??;
         ips.sort_unstable();
         ips.dedup();
         let families = ips.chunk_by(|a, b| a.is_ipv4() == b.is_ipv4());
@@ -377,6 +376,28 @@ impl FilteringResolver {
             .copied()
             .collect())
     }
+}
+
+/// Returns the addresses of `host`. Envoy uses only the IPv4 ones if there are any, so those are omitted if this host
+/// can reach only the others.
+fn resolve(host: &str) -> io::Result<Vec<IpAddr>> {
+    let addresses = (host, 0).to_socket_addrs()?;
+    let mut ips = Vec::from_iter(addresses.map(|address| address.ip()));
+
+    let can_use_ipv6 = ips.iter().any(|ip| ip.is_ipv6() && has_route(*ip));
+    if can_use_ipv6 && !ips.iter().any(|ip| ip.is_ipv4() && has_route(*ip)) {
+        ips.retain(IpAddr::is_ipv6);
+    }
+    Ok(ips)
+}
+
+/// Connecting a UDP socket looks up a route, and sends nothing.
+fn has_route(ip: IpAddr) -> bool {
+    const DISCARD_PORT: u16 = 9;
+
+    let any: IpAddr =
+        if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((ip, DISCARD_PORT))).is_ok()
 }
 
 /// An outside name that resolves to its own VIP would make Envoy call itself until it has no files left.

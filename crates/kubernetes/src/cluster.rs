@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use higuma_model::{Kind, Metric, QuotaScope, Resource, quota_remedy};
+use higuma_model::{Kind, Metric, QuotaScope, Resource, Snapshot, quota_remedy};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
-use crate::objects::{Manifest, Namespace, ObjectKey, Pod, Service, Slice};
+use crate::desired::GENERATED_KINDS;
+use crate::objects::{Manifest, Namespace, ObjectKey, Pod, REPLACED_CLUSTERS, Service, Slice};
 use crate::placement::Placement;
 
 /// The objects of one type.
@@ -150,6 +151,13 @@ pub struct RejectedObject {
     pub reason: String,
 }
 
+/// The stored resources whose objects were in another cluster.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Leftovers {
+    pub problem: String,
+    pub remedy: String,
+}
+
 /// A namespace with sidecar injection whose pods cannot all join the mesh.
 #[derive(Debug, PartialEq, Eq)]
 pub struct OversizedNamespace {
@@ -248,6 +256,52 @@ impl Cluster {
     pub(crate) fn uid(&self) -> Option<&Arc<str>> {
         let others = [&self.namespaces.cluster, &self.services.cluster, &self.slices.cluster];
         self.pods.cluster.as_ref().filter(|_| others.iter().all(|uid| **uid == self.pods.cluster))
+    }
+
+    /// Returns whether an administrator has declared that this cluster replaces the one with `uid`.
+    pub(crate) fn replaces(&self, uid: &str, placement: &Placement) -> bool {
+        let own = self.namespaces.get("", &placement.namespace);
+        own.is_some_and(|own| own.replaced_clusters.iter().any(|replaced| replaced == uid))
+    }
+
+    /// Describes the resources that still come from another cluster, as after a restore, if there are any.
+    pub(crate) fn leftovers(
+        &self,
+        snapshot: &Snapshot,
+        placement: &Placement,
+    ) -> Option<Leftovers> {
+        const MAX_NAMES: usize = 10;
+
+        let own_uid = self.uid()?;
+        let owner = placement.role.owner();
+        let mut sources = BTreeSet::new();
+        let mut keys = Vec::new();
+        for kind in self.manifests.keys().copied().chain(GENERATED_KINDS) {
+            for resource in snapshot.of_kind(kind) {
+                let Some(source) = resource.source_cluster() else { continue };
+                if resource.owner == owner && source != &**own_uid {
+                    sources.insert(source);
+                    keys.push(&resource.key);
+                }
+            }
+        }
+        if keys.is_empty() {
+            return None;
+        }
+
+        let names = Vec::from_iter(keys.iter().take(MAX_NAMES).map(ToString::to_string));
+        let problem = format!(
+            "{} resources of another Kubernetes cluster are in effect, including {}",
+            keys.len(),
+            names.join(", ")
+        );
+        let remedy = format!(
+            "apply the objects that you need, and delete the rest with `kubectl annotate --overwrite \
+             namespace {} {REPLACED_CLUSTERS}={}`",
+            placement.namespace,
+            Vec::from_iter(sources).join(",")
+        );
+        Some(Leftovers { problem, remedy })
     }
 
     /// Returns the cluster IPs of a Service, even if it is omitted.

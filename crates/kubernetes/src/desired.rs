@@ -23,7 +23,7 @@ use crate::unmeshed::{DerivedService, NamespaceView};
 /// The namespace of a cluster-scoped object.
 const CLUSTER_SCOPE: &str = "";
 /// The kinds that users cannot write.
-const GENERATED_KINDS: [Kind; 2] = [Kind::ClusterService, Kind::MeshedPods];
+pub(crate) const GENERATED_KINDS: [Kind; 2] = [Kind::ClusterService, Kind::MeshedPods];
 
 /// What one object asks for.
 pub(crate) struct Wanted {
@@ -253,7 +253,8 @@ impl Desired {
             let service = key.name().rsplit_once('.').filter(|_| is_generated);
             let is_omitted = service
                 .is_some_and(|(name, namespace)| self.cluster.services.is_omitted(namespace, name));
-            let is_imported = listed.is_some_and(|uid| source == Some(uid))
+            let is_replaced = source.is_some_and(|uid| self.cluster.replaces(uid, placement));
+            let is_imported = listed.is_some_and(|uid| is_replaced || source == Some(uid))
                 && resource.owner == placement.role.owner();
             let has_object = is_omitted
                 || wanted.contains(&(key.clone(), namespace))

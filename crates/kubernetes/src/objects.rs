@@ -19,6 +19,8 @@ pub(crate) type ObjectKey = (Arc<str>, Arc<str>);
 pub(crate) const INJECTION_LABEL: &str = "kuma.io/sidecar-injection";
 /// On a Namespace, the service names that its Services may take with [`SERVICE_NAME`].
 pub(crate) const ALLOWED_SERVICES: &str = "higuma.io/allowed-services";
+/// On the control plane's Namespace, the UIDs of the clusters whose resources this cluster may delete.
+pub(crate) const REPLACED_CLUSTERS: &str = "higuma.io/replaced-clusters";
 /// On a Service, optionally after `PORT.`, the service name to use instead of the derived one.
 pub(crate) const SERVICE_NAME: &str = "higuma.io/service";
 
@@ -77,6 +79,7 @@ pub(crate) struct Namespace {
     /// Whether injection is enabled for all of its pods.
     pub(crate) is_meshed: bool,
     pub(crate) allowed_services: Vec<String>,
+    pub(crate) replaced_clusters: Vec<String>,
 }
 
 impl Retained for Namespace {
@@ -84,10 +87,12 @@ impl Retained for Namespace {
         let mut labels = object.metadata.labels.unwrap_or_default();
         let mut annotations = object.metadata.annotations.unwrap_or_default();
         let allowed = annotations.remove(ALLOWED_SERVICES).unwrap_or_default();
+        let replaced = annotations.remove(REPLACED_CLUSTERS).unwrap_or_default();
         Some(Self {
             mesh: labels.remove(labels::MESH).or_else(|| annotations.remove(labels::MESH)),
             is_meshed: labels.get(INJECTION_LABEL).and_then(|value| switch(value)) == Some(true),
             allowed_services: split(&allowed).map(str::to_owned).collect(),
+            replaced_clusters: split(&replaced).map(str::to_owned).collect(),
         })
     }
 }

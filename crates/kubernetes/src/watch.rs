@@ -94,6 +94,12 @@ impl Watcher {
         ))
     }
 
+    /// Describes the resources that still come from another cluster, as after a restore, if there are any.
+    pub fn leftovers(&self, snapshot: &Snapshot) -> Option<crate::Leftovers> {
+        let cluster = self.cluster().borrow().clone();
+        cluster.leftovers(snapshot, &self.placement)
+    }
+
     /// Returns whether [`catch_up`](Self::catch_up) has been waiting for seconds.
     pub fn is_behind(&self) -> bool {
         self.lags().is_behind()

@@ -136,8 +136,14 @@ async fn measure(api: &Api) -> Result<Measurement, ApiError> {
         summarize(
             "resources",
             "every stored resource is in effect",
-            [skipped(&propagation), unsynced(api, &state), unwatched(api), undeleted(api, &state)]
-                .concat(),
+            [
+                skipped(&propagation),
+                unsynced(api, &state),
+                unwatched(api),
+                undeleted(api, &state),
+                leftovers(api, &state),
+            ]
+            .concat(),
         ),
         summarize(
             "quotas",
@@ -334,6 +340,12 @@ fn undeleted(api: &Api, state: &Snapshot) -> Vec<Finding> {
     let Some(watcher) = global_watcher(api) else { return Vec::new() };
     let Some(problem) = watcher.undeleted_mesh(state) else { return Vec::new() };
     vec![finding(Status::Fail, problem, "also delete the policies that zones own in it")]
+}
+
+fn leftovers(api: &Api, state: &Snapshot) -> Vec<Finding> {
+    let Some(watcher) = &api.kubernetes else { return Vec::new() };
+    let Some(leftovers) = watcher.leftovers(state) else { return Vec::new() };
+    vec![finding(Status::Fail, leftovers.problem, &leftovers.remedy)]
 }
 
 /// Reports resources that the zone still uses, although their owners may have deleted them.

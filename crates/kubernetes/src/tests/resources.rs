@@ -100,6 +100,36 @@ fn only_a_complete_list_from_the_same_cluster_deletes() {
 }
 
 #[test]
+fn resource_of_another_cluster_is_reported_and_deleted_once_that_is_replaced() {
+    let zone = placement(Role::Standalone("east".into()), "");
+    let with = |objects: &[Value], namespace: &str| {
+        let annotations = json!({"higuma.io/replaced-clusters": "earlier"});
+        let namespace = json!({"metadata": {"name": namespace, "annotations": annotations}});
+        let manifests = [(Kind::MeshTimeout, table(objects))].into();
+        Cluster { manifests, namespaces: table(&[namespace]), ..cluster() }
+    };
+    let mut desired = Desired::default();
+    desired.update(with(&[timeout("shop")], "shop"), &snapshot([]), &zone);
+    let mut documents = desired.entries.values().filter_map(|entry| entry.document.as_ref().ok());
+    let mut document = documents.find(|it| it.kind == Kind::MeshTimeout).unwrap().clone();
+    document.labels.insert(higuma_model::labels::SOURCE_CLUSTER.to_owned(), "earlier".to_owned());
+    let state = snapshot([stored(&document, zone.role.owner())]);
+
+    let leftovers = with(&[], "shop").leftovers(&state, &zone).unwrap();
+    assert!(leftovers.problem.contains("MeshTimeout a.shop"), "{leftovers:?}");
+    assert!(leftovers.remedy.contains("mesh-system higuma.io/replaced-clusters=earlier"));
+
+    for (cluster, expected) in [
+        (with(&[], "shop"), 0),
+        (with(&[timeout("shop")], "mesh-system"), 0),
+        (with(&[], "mesh-system"), 1),
+    ] {
+        desired.update(cluster, &state, &zone);
+        assert_eq!(desired.obsolete(&state, &zone, |_| false).len(), expected);
+    }
+}
+
+#[test]
 fn object_in_another_namespace_does_not_keep_a_resource() {
     let zone = placement(Role::Standalone("east".into()), "");
     let cluster = |object| Cluster {

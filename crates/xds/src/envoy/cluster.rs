@@ -7,6 +7,8 @@ use std::time::Duration;
 use envoy_types::pb::envoy::config::cluster::v3 as pb;
 use envoy_types::pb::envoy::config::core::v3 as core;
 use envoy_types::pb::envoy::config::endpoint::v3 as eds;
+use envoy_types::pb::envoy::extensions::clusters::common::dns::v3::DnsLookupFamily;
+use envoy_types::pb::envoy::extensions::clusters::dns::v3::{DnsCluster, dns_cluster};
 use envoy_types::pb::envoy::extensions::upstreams::http::v3 as http;
 use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_options::explicit_http_config::ProtocolConfig;
 use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_options::{
@@ -42,6 +44,8 @@ const HTTP_CHECK_BUFFER_BYTES: u32 = 16 << 10;
 const HTTP2_BUFFER_BYTES: u32 = 32 << 10;
 /// What an ingress or an egress buffers for a peer that does not read.
 pub(super) const SHARED_BUFFER_BYTES: u32 = 32 << 10;
+/// The extension for clusters whose servers have host names.
+pub(super) const DNS_CLUSTER_TYPE: &str = "envoy.cluster.dns";
 /// Precedes the hash of the servers in the version of a cluster.
 const SERVERS_SEPARATOR: char = '@';
 /// The metadata of an endpoint that selects its transport socket.
@@ -185,37 +189,60 @@ fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
             if servers.iter().all(|server| server.host.parse::<IpAddr>().is_ok()) {
                 (DiscoveryType::Static, Some(hosts))
             } else {
-                configure_lookups(cluster, plan, servers);
-                (DiscoveryType::StrictDns, Some(hosts))
+                cluster.cluster_discovery_type = Some(dns_cluster_type(plan));
+                if !waits_for_names(plan, servers) {
+                    cluster.wait_for_warm_on_init = boolean(false);
+                }
+                cluster.load_assignment = Some(load_assignment(&cluster.name, hosts));
+                return;
             }
         }
     };
     cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(kind.into()));
-    cluster.load_assignment = hosts.map(|mut hosts: Vec<(u32, eds::LbEndpoint)>| {
-        hosts.sort_by_key(|(priority, _)| *priority);
-        let endpoints = hosts.chunk_by(|a, b| a.0 == b.0).map(|level| eds::LocalityLbEndpoints {
-            priority: level[0].0,
-            lb_endpoints: level.iter().map(|(_, host)| host.clone()).collect(),
-            ..Default::default()
-        });
-        eds::ClusterLoadAssignment {
-            cluster_name: cluster.name.clone(),
-            endpoints: endpoints.collect(),
-            ..Default::default()
-        }
-    });
+    cluster.load_assignment = hosts.map(|hosts| load_assignment(&cluster.name, hosts));
 }
 
-fn configure_lookups(cluster: &mut pb::Cluster, plan: &ClusterPlan, servers: &[Server]) {
-    cluster.dns_lookup_family = pb::cluster::DnsLookupFamily::V4Preferred.into();
+/// Groups endpoints by their priorities.
+fn load_assignment(
+    cluster: &str,
+    mut hosts: Vec<(u32, eds::LbEndpoint)>,
+) -> eds::ClusterLoadAssignment {
+    hosts.sort_by_key(|(priority, _)| *priority);
+    let endpoints = hosts.chunk_by(|a, b| a.0 == b.0).map(|level| eds::LocalityLbEndpoints {
+        priority: level[0].0,
+        lb_endpoints: level.iter().map(|(_, host)| host.clone()).collect(),
+        ..Default::default()
+    });
+    eds::ClusterLoadAssignment {
+        cluster_name: cluster.to_owned(),
+        endpoints: endpoints.collect(),
+        ..Default::default()
+    }
+}
 
-    // A cluster that does not wait for its names replaces its predecessor while it has no servers. One that waits holds up
-    // all other changes, which the agent limits for filtered names. At an egress, those belong to other meshes.
+fn dns_cluster_type(plan: &ClusterPlan) -> pb::cluster::ClusterDiscoveryType {
+    // The query for a slow name fails, and the agent has its answer for a later one. An egress has too many names to hurry.
+    let retries = dns_cluster::RefreshRate {
+        base_interval: duration(Duration::from_millis(250)),
+        max_interval: duration(Duration::from_secs(1)),
+    };
+    let config = DnsCluster {
+        dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
+        dns_failure_refresh_rate: plan.mesh.is_none().then_some(retries),
+        ..Default::default()
+    };
+    pb::cluster::ClusterDiscoveryType::ClusterType(pb::cluster::CustomClusterType {
+        name: DNS_CLUSTER_TYPE.to_owned(),
+        typed_config: Some(pack(config)),
+    })
+}
+
+/// A cluster that does not wait for its names replaces its predecessor while it has no servers. One that waits holds up
+/// all other changes, which the agent limits for filtered names. At an egress, those belong to other meshes.
+fn waits_for_names(plan: &ClusterPlan, servers: &[Server]) -> bool {
     let is_limited =
         |server: &Server| server.filtered_name.is_some() || server.host.parse::<IpAddr>().is_ok();
-    if plan.mesh.is_some() || !servers.iter().all(is_limited) {
-        cluster.wait_for_warm_on_init = boolean(false);
-    }
+    plan.mesh.is_none() && servers.iter().all(is_limited)
 }
 
 /// Returns the endpoint of a server, and adds its TLS settings to the cluster.

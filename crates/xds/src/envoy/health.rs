@@ -46,10 +46,12 @@ pub(super) fn configure(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
 
 /// Gives the checks of each server in a DNS cluster the host that its requests get.
 fn check_by_dns_name(cluster: &mut pb::Cluster) {
-    use pb::cluster::{ClusterDiscoveryType, DiscoveryType};
-    if cluster.cluster_discovery_type
-        != Some(ClusterDiscoveryType::Type(DiscoveryType::StrictDns.into()))
-    {
+    let Some(pb::cluster::ClusterDiscoveryType::ClusterType(extension)) =
+        &cluster.cluster_discovery_type
+    else {
+        return;
+    };
+    if extension.name != super::cluster::DNS_CLUSTER_TYPE {
         return;
     }
 

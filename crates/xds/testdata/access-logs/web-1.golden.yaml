@@ -116,8 +116,15 @@ clusters:
         maxPendingRequests: 2147483647
         maxRequests: 2147483647
         maxRetries: 2147483647
+    clusterType:
+      name: envoy.cluster.dns
+      typedConfig:
+        "@type": type.googleapis.com/envoy.extensions.clusters.dns.v3.DnsCluster
+        dnsFailureRefreshRate:
+          baseInterval: 0.250s
+          maxInterval: 1s
+        dnsLookupFamily: V4_PREFERRED
     connectTimeout: 5s
-    dnsLookupFamily: V4_PREFERRED
     loadAssignment:
       clusterName: opentelemetry|otel.example.com:4317
       endpoints:
@@ -129,7 +136,6 @@ clusters:
                 portValue: 4317
     name: opentelemetry|otel.example.com:4317
     perConnectionBufferLimitBytes: 32768
-    type: STRICT_DNS
     typedExtensionProtocolOptions:
       envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
         "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions

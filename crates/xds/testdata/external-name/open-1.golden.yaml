@@ -110,11 +110,18 @@ clusters:
         maxPendingRequests: 2147483647
         maxRequests: 2147483647
         maxRetries: 2147483647
+    clusterType:
+      name: envoy.cluster.dns
+      typedConfig:
+        "@type": type.googleapis.com/envoy.extensions.clusters.dns.v3.DnsCluster
+        dnsFailureRefreshRate:
+          baseInterval: 0.250s
+          maxInterval: 1s
+        dnsLookupFamily: V4_PREFERRED
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
     connectTimeout: 5s
-    dnsLookupFamily: V4_PREFERRED
     loadAssignment:
       clusterName: pay
       endpoints:
@@ -137,7 +144,6 @@ clusters:
       interval: 7s
       maxEjectionPercent: 100
       maxEjectionTime: 30s
-    type: STRICT_DNS
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30

@@ -79,7 +79,8 @@ table inet firewall {
     }
     chain translate {
         type nat hook output priority -100;
-        meta skuid 0 tcp dport 18080 dnat ip to $OUTSIDE:8080
+        # Even without the mesh, the kernel loses some translated connections to a port that is also called directly.
+        meta skuid 0 tcp dport 18080 dnat ip to $OUTSIDE:8083
     }
     chain output {
         type filter hook output priority filter; policy drop;
