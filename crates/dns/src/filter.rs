@@ -22,7 +22,7 @@ use higuma_model::vip;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::codec::LengthDelimitedCodec;
 
 use crate::{reply, tcp};
@@ -41,6 +41,8 @@ const MAX_QUICK_ANSWERS: usize = 16_384;
 /// A sidecar applies no other cluster until the [`FilteredName`]s of a new one have a response. So their queries fail
 /// once a lookup has taken this long, and Envoy repeats them.
 const MAX_WARMING: Duration = Duration::from_secs(3);
+/// A lookup that fails is shared for at least this long, so that those retries do not flood the name server.
+const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Envoy has retried a query by then.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 /// Envoy uses one, and only while it has queries.
@@ -319,6 +321,12 @@ impl FilteringResolver {
             let FilteredName { host, mesh } =
                 FilteredName::parse(&name).unwrap_or(FilteredName { host: &name, mesh: "" });
             let answer = resolver.lookup(host, mesh).await.map_err(|error| response_code(&error));
+            let has_room = resolver.lookups().running.len() < MAX_QUICK_ANSWERS;
+            if answer == Err(ResponseCode::ServFail) && has_room {
+                sender.send_replace(Some(answer.clone()));
+                sleep_until(started_at + MIN_RETRY_INTERVAL).await;
+            }
+
             resolver.lookups().finish(name, &answer, started_at);
             sender.send_replace(Some(answer));
         });
@@ -550,6 +558,25 @@ mod tests {
             assert_eq!(resolver.answer(&name).await, Err(ResponseCode::ServFail));
         }
         assert!(start.elapsed() < 2 * MAX_WARMING, "{:?}", start.elapsed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_lookup_is_not_repeated_at_once() {
+        const NAME: &str = "192.0.2.1";
+        let resolver = FilteringResolver::new(|_, _| {});
+        let pool = resolver.pool(String::new(), MESH_LIMITS);
+        let count = u32::try_from(MESH_LIMITS.queries).unwrap();
+        let all_queries = pool.queries.try_acquire_many(count).unwrap();
+        assert_eq!(resolver.answer(NAME).await, Err(ResponseCode::ServFail));
+
+        drop(all_queries);
+        assert_eq!(resolver.answer(NAME).await, Err(ResponseCode::ServFail));
+
+        tokio::time::advance(MIN_RETRY_INTERVAL).await;
+        while resolver.lookups().running.contains_key(NAME) {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(resolver.answer(NAME).await, Ok(vec![NAME.parse().unwrap()]));
     }
 
     #[tokio::test]

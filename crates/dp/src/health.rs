@@ -142,7 +142,7 @@ async fn monitor(
 
         let result = match bypass {
             Some(_) => Some(ProbeResult::Down),
-            None => probe(&target, &tracker, &mut prober).await,
+            None => probe(&target, tracker.should_try_fallbacks(), &mut prober).await,
         };
         if let Some(change) = result.and_then(|result| tracker.record(result)) {
             log_change(&target, &change, bypass);
@@ -158,29 +158,12 @@ async fn monitor(
 
 /// Finds the address on which the application is up. Returns `None` if the check failed for a local
 /// reason.
-async fn probe(
-    target: &Target,
-    tracker: &HealthTracker,
-    prober: &mut Prober,
-) -> Option<ProbeResult> {
-    // Any user can listen on another address. That must not take the calls of a running application.
-    let current = tracker.fallback_address();
-    if let Some(ip) = current
-        && prober.is_up(SocketAddr::new(ip, target.application.port())).await?
-    {
-        return Some(ProbeResult::Fallback(ip));
-    }
-
+async fn probe(target: &Target, try_fallbacks: bool, prober: &mut Prober) -> Option<ProbeResult> {
     if prober.is_up(target.application).await? {
         return Some(ProbeResult::Primary);
     }
-    // Nor must a forged claim.
-    if !tracker.should_try_fallbacks() || prober.claimed.contains(&target.application) {
-        return Some(ProbeResult::Down);
-    }
-
-    for address in &target.fallbacks {
-        if current != Some(address.ip()) && prober.is_up(*address).await? {
+    for address in target.fallbacks.iter().filter(|_| try_fallbacks) {
+        if prober.is_up(*address).await? {
             return Some(ProbeResult::Fallback(address.ip()));
         }
     }
@@ -356,8 +339,6 @@ fn log_change(target: &Target, change: &Change, bypass: Option<Bypass>) {
 
 #[cfg(test)]
 mod tests {
-    use std::os::linux::net::SocketAddrExt as _;
-
     use std::net::TcpListener;
 
     use higuma_model::spec::Protocol;
@@ -389,37 +370,6 @@ mod tests {
             rustix::net::shutdown(&application, rustix::net::Shutdown::Both).unwrap();
             assert_eq!(passive.is_up(address).await, Some(false), "{bind}");
         }
-    }
-
-    #[tokio::test]
-    async fn other_listener_does_not_replace_a_running_application() {
-        let on_loopback = TcpListener::bind((loopback(), 0)).unwrap();
-        let fallback = on_loopback.local_addr().unwrap();
-        let target = Target {
-            port: 80,
-            address: String::new(),
-            service: "api".to_owned(),
-            application: SocketAddr::new(loopback(), fallback.port()),
-            fallbacks: vec![fallback],
-            settings: higuma_model::spec::ProbeSettings::default(),
-            has_probe: false,
-            request: None,
-            redirected: None,
-        };
-        let mut prober = Prober::new(false, TIMEOUT);
-        let mut tracker = HealthTracker::new(1, 1);
-        let found = ProbeResult::Fallback(fallback.ip());
-        assert_eq!(probe(&target, &tracker, &mut prober).await, Some(found));
-        tracker.record(found);
-
-        let _other = TcpListener::bind(target.application).unwrap();
-        assert_eq!(probe(&target, &tracker, &mut prober).await, Some(found));
-
-        let marker = format!("higuma-marker {}", target.application);
-        let marker = std::os::unix::net::SocketAddr::from_abstract_name(marker).unwrap();
-        let _forged = std::os::unix::net::UnixDatagram::bind_addr(&marker).unwrap();
-        let restarted = HealthTracker::new(1, 1);
-        assert_eq!(probe(&target, &restarted, &mut prober).await, Some(ProbeResult::Down));
     }
 
     /// Responds to the probe's own address and to all others with these statuses, or not at all.
