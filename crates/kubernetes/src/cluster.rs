@@ -296,8 +296,8 @@ impl Cluster {
             names.join(", ")
         );
         let remedy = format!(
-            "apply the objects that you need, and delete the rest with `kubectl annotate --overwrite \
-             namespace {} {REPLACED_CLUSTERS}={}`",
+            "apply every Mesh and the other objects that you need, and delete the rest with \
+             `kubectl annotate --overwrite namespace {} {REPLACED_CLUSTERS}={}`",
             placement.namespace,
             Vec::from_iter(sources).join(",")
         );

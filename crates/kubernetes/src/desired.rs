@@ -253,7 +253,9 @@ impl Desired {
             let service = key.name().rsplit_once('.').filter(|_| is_generated);
             let is_omitted = service
                 .is_some_and(|(name, namespace)| self.cluster.services.is_omitted(namespace, name));
-            let is_replaced = source.is_some_and(|uid| self.cluster.replaces(uid, placement));
+            // A mesh would take its CA and its other resources along, and the default one would return without mTLS.
+            let is_replaced = key.kind() != Kind::Mesh
+                && source.is_some_and(|uid| self.cluster.replaces(uid, placement));
             let is_imported = listed.is_some_and(|uid| is_replaced || source == Some(uid))
                 && resource.owner == placement.role.owner();
             let has_object = is_omitted

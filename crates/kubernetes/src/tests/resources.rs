@@ -127,6 +127,14 @@ fn resource_of_another_cluster_is_reported_and_deleted_once_that_is_replaced() {
         desired.update(cluster, &state, &zone);
         assert_eq!(desired.obsolete(&state, &zone, |_| false).len(), expected);
     }
+
+    let mesh = crate::desired::document(Kind::Mesh, "default".to_owned(), "earlier", json!({}));
+    let state = snapshot([stored(&mesh, zone.role.owner())]);
+    let manifests = [(Kind::Mesh, table(&[]))].into();
+    let without_mesh = Cluster { manifests, ..with(&[], "mesh-system") };
+    assert!(without_mesh.leftovers(&state, &zone).is_some());
+    desired.update(without_mesh, &state, &zone);
+    assert_eq!(desired.obsolete(&state, &zone, |_| false).len(), 0);
 }
 
 #[test]
