@@ -188,12 +188,10 @@ async fn revoke(
     };
     let revoked_at = revocation_time(&body["clientTime"], super::now())?;
     require_agreeing_clocks(&registry.store).await?;
+    let supported = registry.store.require_cluster_version(ClusterVersion::ZONE_CAS).await;
+    supported.map_err(|error| (action, error))?;
     let read = registry.store.read(Consistency::Linearizable).await;
     let snapshot = read.map_err(|error| (action, error))?;
-    if snapshot.cluster_version() < ClusterVersion::ZONE_CAS {
-        let reason = "not all global nodes support zone revocation; upgrade them first";
-        return Err(ApiError::new(StatusCode::CONFLICT, "Upgrade required", reason));
-    }
 
     let revocation = Revocation { zone: &zone, serial, at: revoked_at, idempotency_key };
     let execution = revocation.store(&registry.store, &snapshot).await?;

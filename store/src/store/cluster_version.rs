@@ -16,9 +16,11 @@ impl Store {
         self.inner.snapshots.borrow().cluster_version()
     }
 
-    /// Waits until the cluster reaches a version, which takes a moment in a new cluster. Fails
-    /// immediately, naming the member, if one is known to be too old.
-    pub(super) async fn require_cluster_version(
+    /// Waits until the cluster reaches a version, which takes a moment in a new cluster.
+    ///
+    /// # Errors
+    /// Fails immediately, naming the member, if one is known to be too old, and otherwise after the leader timeout.
+    pub async fn require_cluster_version(
         &self,
         required: ClusterVersion,
     ) -> Result<(), WriteError> {
