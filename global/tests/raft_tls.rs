@@ -33,9 +33,11 @@ fn name() -> ClusterName {
 }
 
 fn put(random: u64, name: &str) -> Transaction {
+    // Once the store has forgotten a request, it rejects those that are no newer.
+    let now = Timestamp(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis().try_into().unwrap());
     Transaction {
-        id: RequestId { at: Timestamp(1_000), random },
-        at: Timestamp(1_000),
+        id: RequestId { at: now, random },
+        at: now,
         writer: Owner::Global,
         preconditions: vec![],
         checks: vec![],
