@@ -46,6 +46,15 @@ pub(super) async fn start_three_with(auth: DataplaneAuth, mesh: &Value) -> Vec<Z
         let url = format!("http://{}/ready", zone.diagnostics);
         let ready = async || zone.send(reqwest::Client::new().get(&url)).await.1;
         poll_until("a quorum", TIMEOUT, ready, |text| !text.contains("degraded")).await.unwrap();
+
+        // A replica lets new proxies take the names of a peer that it has yet to hear from.
+        let replicas = async || zone.rest("/_progress").await["zones"]["east"]["replicas"].take();
+        let all_respond = |replicas: &Value| {
+            replicas.as_array().is_some_and(|all| {
+                all.len() == 3 && all.iter().all(|replica| replica["silent"] != true)
+            })
+        };
+        poll_until("all peers", TIMEOUT, replicas, all_respond).await.unwrap();
     }
     zones
 }
