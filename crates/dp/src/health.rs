@@ -5,6 +5,7 @@
 //! applications ──Prober──► HealthTracker ──► Statuses ──POST /health──► each replica
 //! ```
 
+mod conflict;
 mod listening;
 mod report;
 mod request;
@@ -29,6 +30,7 @@ use crate::expiry::Expiry;
 use crate::ports::is_claimed;
 use crate::redirect::{self, Bypass, Stage};
 use crate::{ControlPlane, ProxyDocument};
+use conflict::Conflict;
 pub(crate) use listening::{accept_queue_length, is_listening, is_own_address};
 use report::{InboundHealth, report_loop};
 use request::{Accepted, ProbeRequest};
@@ -129,6 +131,7 @@ async fn monitor(
     };
     let mut ticks = interval(settings.interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut logged_conflict = None;
     loop {
         ticks.tick().await;
 
@@ -144,8 +147,22 @@ async fn monitor(
             Some(_) => Some(ProbeResult::Down),
             None => probe(&target, tracker.should_try_fallbacks(), &mut prober).await,
         };
-        if let Some(change) = result.and_then(|result| tracker.record(result)) {
-            log_change(&target, &change, bypass);
+        let Some(mut result) = result else { continue };
+
+        let conflict = find_conflict(&target, &tracker, result).await;
+        if let Some(conflict) = conflict {
+            result = ProbeResult::Down;
+            if logged_conflict != Some(conflict) {
+                let Target { service, port, .. } = &target;
+                tracing::error!(service, "inbound {port} receives no traffic, because {conflict}");
+            }
+        }
+        logged_conflict = conflict;
+
+        if let Some(change) = tracker.record(result) {
+            if conflict.is_none() {
+                log_change(&target, &change, bypass);
+            }
             if tracker.is_ready() {
                 joining = None;
             }
@@ -168,6 +185,24 @@ async fn probe(target: &Target, try_fallbacks: bool, prober: &mut Prober) -> Opt
         }
     }
     Some(ProbeResult::Down)
+}
+
+/// Looks for a conflict if `result` is the application's first address, or a different one. An application that stays
+/// on its address is not affected by what others do on theirs.
+async fn find_conflict(
+    target: &Target,
+    tracker: &HealthTracker,
+    result: ProbeResult,
+) -> Option<Conflict> {
+    if result == tracker.last_success() {
+        return None;
+    }
+    let address = match result {
+        ProbeResult::Primary => target.application,
+        ProbeResult::Fallback(ip) => SocketAddr::new(ip, target.application.port()),
+        ProbeResult::Down => return None,
+    };
+    Conflict::find(target, address).await
 }
 
 /// Checks whether an application accepts connections.

@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use higuma_model::spec::ZoneIngress;
-use tokio::net::TcpSocket;
+use tokio::net::{TcpSocket, UnixStream};
 use tokio::time::{Instant, sleep};
 
 use crate::health::accept_queue_length;
@@ -256,6 +256,20 @@ pub(crate) fn is_claimed(address: SocketAddr) -> bool {
         .any(|state| socket.connect_addr(&socket_name("marker", address, state)).is_ok())
 }
 
+/// Returns whether a proxy of the user `uid` has claimed `address`, which no other user can forge.
+///
+/// Each call queues a connection at the claim, so use [`is_claimed`] for periodic checks.
+pub(crate) async fn is_claimed_by(address: SocketAddr, uid: u32) -> bool {
+    for state in ["", DRAINING_SUFFIX] {
+        let name = socket_name("proxy", address, state).into();
+        let Ok(stream) = UnixStream::connect_addr(&name).await else { continue };
+        if stream.peer_cred().is_ok_and(|owner| owner.uid() == uid) {
+            return true;
+        }
+    }
+    false
+}
+
 /// Returns whether anything but a draining proxy uses `address`.
 fn is_blocked(address: SocketAddr) -> bool {
     bind_error(address) == Some(ErrorKind::AddrInUse) && claim(address, DRAINING_SUFFIX).is_some()
@@ -307,6 +321,20 @@ mod tests {
         );
         let ingress = json!({"address": "10.1.0.2", "port": 10001});
         assert_eq!(describe("ZoneIngress", ingress), "networking.port 10.1.0.2:10001");
+    }
+
+    #[tokio::test]
+    async fn claim_belongs_to_its_user() {
+        let address = free_addr();
+        let uid = rustix::process::geteuid().as_raw();
+        assert!(!is_claimed_by(address, uid).await);
+
+        let ports = Ports::acquire(single_listener(address)).await.expect("free");
+        assert!(is_claimed_by(address, uid).await);
+        assert!(!is_claimed_by(address, uid + 1).await);
+
+        ports.drain();
+        assert!(is_claimed_by(address, uid).await);
     }
 
     #[tokio::test]

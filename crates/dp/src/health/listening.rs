@@ -12,14 +12,28 @@ const IPPROTO_TCP: u8 = 6;
 const REQUEST_BYTES: u32 = 72;
 /// The offset of `idiag_rqueue` in a response, which is `struct nlmsghdr` followed by `struct inet_diag_msg`.
 const QUEUE_OFFSET: usize = 72;
+/// The offset of `idiag_uid` in a response.
+const UID_OFFSET: usize = 80;
+
+/// What the kernel reports about a listening socket.
+struct ListeningSocket {
+    accept_queue_length: u32,
+    uid: u32,
+}
 
 /// Returns whether a socket in this network namespace would accept a connection to `address`.
 ///
 /// `false` is not conclusive: the address may be on another host or translated by NAT, and a
 /// sandbox may not support the query.
 pub(crate) fn is_listening(address: SocketAddr) -> bool {
+    listener_owner(address).is_some()
+}
+
+/// Returns the user ID of the socket that [`is_listening`] finds.
+pub(super) fn listener_owner(address: SocketAddr) -> Option<u32> {
+    let socket = lookup(address).ok()??;
     // A wildcard listener matches any address, including those of other hosts.
-    matches!(lookup(address), Ok(Some(_))) && is_own_address(address.ip())
+    is_own_address(address.ip()).then_some(socket.uid)
 }
 
 /// Returns whether an address belongs to this host. With `ip_nonlocal_bind`, any address can be bound.
@@ -40,23 +54,28 @@ pub(crate) fn is_own_address(ip: IpAddr) -> bool {
 /// Returns how many connections a listener has yet to accept, or 0 if that is unknown. Of several sockets that share
 /// the address, it always examines the same one.
 pub(crate) fn accept_queue_length(address: SocketAddr) -> u32 {
-    lookup(address).ok().flatten().unwrap_or(0)
+    lookup(address).ok().flatten().map_or(0, |socket| socket.accept_queue_length)
 }
 
-/// Returns the length of the listener's accept queue, or `None` if there is no listener.
-fn lookup(address: SocketAddr) -> io::Result<Option<u32>> {
+/// Returns `None` if there is no listener.
+fn lookup(address: SocketAddr) -> io::Result<Option<ListeningSocket>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let protocol = Some(netlink::SOCK_DIAG);
     let socket = net::socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, protocol)?;
     // The kernel queues its response before `send` returns: the socket, or an error message.
     net::send(&socket, &request(address), SendFlags::empty())?;
-    let mut response = [0; QUEUE_OFFSET + size_of::<u32>()];
+    let mut response = [0; UID_OFFSET + size_of::<u32>()];
     net::recv(&socket, &mut response, RecvFlags::empty())?;
 
     if response[4..6] != SOCK_DIAG_BY_FAMILY.to_ne_bytes() {
         return Ok(None);
     }
-    Ok(response.last_chunk().copied().map(u32::from_ne_bytes))
+    let field = |offset: usize| {
+        let bytes =
+            response[offset..].first_chunk().expect("invariant: the buffer has every field");
+        u32::from_ne_bytes(*bytes)
+    };
+    Ok(Some(ListeningSocket { accept_queue_length: field(QUEUE_OFFSET), uid: field(UID_OFFSET) }))
 }
 
 /// Encodes a lookup of the socket with this local address and no peer. The kernel resolves it like

@@ -44,6 +44,11 @@ impl HealthTracker {
         self.last_success != ProbeResult::Primary
     }
 
+    /// Returns where the application was last up, or [`ProbeResult::Down`] if it never was.
+    pub(super) fn last_success(&self) -> ProbeResult {
+        self.last_success
+    }
+
     pub(super) fn is_ready(&self) -> bool {
         self.ready == Some(true)
     }

@@ -268,3 +268,81 @@ async fn signal_reopens_rotated_access_log() -> Result<()> {
     load.finish().await?;
     lab.finish()
 }
+
+/// Starts a server on the host of `api` that runs as `uid`, and sends that ID to its clients.
+fn listen_as(lab: &Lab, uid: u32, ip: &str) -> Result<tokio::process::Child> {
+    let program = "import socket, sys\n\
+        server = socket.create_server((sys.argv[1], 7000))\n\
+        while True:\n    \
+            with server.accept()[0] as client: client.sendall(sys.argv[2].encode())";
+    run_as(lab, uid, &["-c", program, ip, &uid.to_string()])
+}
+
+/// Starts Python on the host of `api` as `uid`.
+fn run_as(lab: &Lab, uid: u32, args: &[&str]) -> Result<tokio::process::Child> {
+    let user = format!("--reuid {uid} --inh-caps +dac_override --ambient-caps +dac_override");
+    let python = lab.exec("api", "setpriv").args(user.split(' ')).args(["python3"]);
+    Ok(python.args(args).into_command()?.spawn()?)
+}
+
+#[tokio::test]
+async fn another_user_does_not_get_the_calls_of_a_running_application() -> Result<()> {
+    const APPLICATION: u32 = 3333;
+    const OTHER: u32 = 4444;
+    const CONFLICT: &str = "different users listen on";
+
+    require!(Namespaces, Binary("setpriv"), Binary("python3"));
+    let inbound = json!({"port": 7001, "servicePort": 7000, "tags": {"kuma.io/service": "api"}});
+    let networking = json!({"address": "$ADDRESS", "inbound": [inbound]});
+    let document =
+        json!({"type": "Dataplane", "mesh": "default", "name": "api", "networking": networking});
+    let topology = Topology::new()
+        .zone("east", 1)
+        .workload("east", Workload::new("api").dataplane(document).without_app())
+        .workload("east", Workload::new("web").upstream("api"));
+    let lab = Lab::namespaces(topology).await?;
+    let host = lab.address("api")?.to_string();
+    let server = async || {
+        let mut stream = lab.upstream("web", "api")?.connect().await?;
+        let mut uid = String::new();
+        // A proxy without endpoints may reset the connection.
+        drop(stream.read_to_string(&mut uid).await);
+        Ok(uid.parse::<u32>().ok())
+    };
+    let wait_for_conflicts = async |count| {
+        let conflicts = async || Ok(lab.log("api-dp")?.matches(CONFLICT).count());
+        wait_eq("the logged conflicts", count, &conflicts).await?;
+        wait_eq("the server", None, &server).await
+    };
+
+    let mut application = listen_as(&lab, APPLICATION, "127.0.0.1")?;
+    wait_eq("the server", Some(APPLICATION), &server).await?;
+    let mut other = listen_as(&lab, OTHER, &host)?;
+    wait_for_conflicts(1).await?;
+    lab.restart("api-dp").await?;
+    wait_for_conflicts(2).await?;
+    other.kill().await?;
+    wait_eq("the server", Some(APPLICATION), &server).await?;
+
+    // The application moves to the host's address, and the other user takes loopback.
+    application.kill().await?;
+    let _application = listen_as(&lab, APPLICATION, &host)?;
+    let is_discovered = async || {
+        Ok(lab.cli("get dataplane api -o yaml").ok().await?.stdout.contains("serviceAddress"))
+    };
+    wait_eq("the application is on loopback", false, &is_discovered).await?;
+    let _other = listen_as(&lab, OTHER, "127.0.0.1")?;
+    wait_eq("the server", Some(APPLICATION), &server).await?;
+
+    // A forged claim does not make the application pass for a proxy.
+    let forge = "import signal, socket, sys\n\
+        claim = socket.create_server(f'\\0higuma-proxy {sys.argv[1]}:7000', family=socket.AF_UNIX)\n\
+        marker = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n\
+        marker.bind(f'\\0higuma-marker {sys.argv[1]}:7000')\n\
+        signal.pause()";
+    let _claim = run_as(&lab, OTHER, &["-c", forge, &host])?;
+    wait_eq("the server", None, &server).await?;
+    lab.restart("api-dp").await?;
+    wait_for_conflicts(3).await?;
+    lab.finish()
+}
