@@ -20,7 +20,7 @@ controlPlane:
   zone: default
   # The global control plane of a zone, as HOST:PORT[,HOST:PORT]. If empty, the zone is standalone.
   kdsGlobalAddress: ""
-  # The replicas of a zone: 1 or 3. It cannot be changed later.
+  # The replicas of a zone: 1 or 3. Changing it later needs a backup and a restore, as docs/guides/kubernetes.md describes.
   replicas: 1
   # The name of the multi-zone deployment in its certificates.
   clusterName: default

@@ -205,7 +205,7 @@ impl MeshVersions {
 }
 
 impl SkippedResource {
-    /// The type of an entry for a Kubernetes namespace that exceeds a limit.
+    /// The type of an entry for a Kubernetes namespace that exceeds a limit, or has pods without a sidecar.
     pub const NAMESPACE: &str = "Namespace";
 }
 

@@ -8,8 +8,11 @@ use higuma_model::{Kind, Metric, QuotaScope, Resource, Snapshot, quota_remedy};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
+use crate::api::switch;
 use crate::desired::GENERATED_KINDS;
-use crate::objects::{Manifest, Namespace, ObjectKey, Pod, REPLACED_CLUSTERS, Service, Slice};
+use crate::objects::{
+    INJECTION_LABEL, Manifest, Namespace, ObjectKey, Pod, REPLACED_CLUSTERS, Service, Slice,
+};
 use crate::placement::Placement;
 
 /// The objects of one type.
@@ -158,16 +161,23 @@ pub struct Leftovers {
     pub remedy: String,
 }
 
-/// A namespace with sidecar injection whose pods cannot all join the mesh.
+/// A namespace with sidecar injection whose pods are not all in the mesh, or cannot all join it.
 #[derive(Debug, PartialEq, Eq)]
-pub struct OversizedNamespace {
+pub struct NamespaceWarning {
     pub name: Arc<str>,
     pub reason: String,
 }
 
+/// Returns whether a pod has no sidecar, although a replacement in a namespace with injection would get one.
+fn lacks_sidecar(pod: &Pod) -> bool {
+    let label = pod.labels.get(INJECTION_LABEL);
+    let opts_out = label.and_then(|value| switch(value)) == Some(false);
+    !(pod.has_proxy || pod.uses_host_network || pod.is_terminating || opts_out)
+}
+
 impl Cluster {
     /// Returns the namespaces with injection that need more than their quota `services`.
-    pub fn oversized_namespaces(&self, placement: &Placement) -> Vec<OversizedNamespace> {
+    pub fn oversized_namespaces(&self, placement: &Placement) -> Vec<NamespaceWarning> {
         let mut oversized = Vec::new();
         for ((_, name), namespace) in &self.namespaces.items {
             if !namespace.is_meshed || !placement.is_tenant(name) {
@@ -185,10 +195,31 @@ impl Cluster {
                     "it has more Service ports and workloads without a Service than its quota of \
                      {limit} services, so some pods with sidecars cannot start; {remedy}"
                 );
-                oversized.push(OversizedNamespace { name: name.clone(), reason });
+                oversized.push(NamespaceWarning { name: name.clone(), reason });
             }
         }
         oversized
+    }
+
+    /// Returns the namespaces with injection that have pods without a sidecar, which started before the namespace had its
+    /// label, or while no injector was installed.
+    pub fn namespaces_with_uninjected_pods(&self, placement: &Placement) -> Vec<NamespaceWarning> {
+        let mut warnings = Vec::new();
+        for ((_, name), namespace) in &self.namespaces.items {
+            if !namespace.is_meshed || !placement.is_tenant(name) {
+                continue;
+            }
+
+            let mut pods = self.pods.find(name, String::new());
+            if let Some((pod_name, _)) = pods.find(|(_, pod)| lacks_sidecar(pod)) {
+                let reason = format!(
+                    "it has sidecar injection, but pods such as {pod_name} have no sidecar and \
+                     accept calls from anyone"
+                );
+                warnings.push(NamespaceWarning { name: name.clone(), reason });
+            }
+        }
+        warnings
     }
 
     /// Returns how many service tags the pods of a namespace would have in the mesh. It is exact only around `limit`.

@@ -109,7 +109,12 @@ fn structural(schema: &Value) -> Value {
         let properties = properties.iter().filter(|(_, field)| is_writable(field));
         let properties: Map<_, _> =
             properties.map(|(name, it)| (name.clone(), structural(it))).collect();
-        json!({"type": "object", "properties": properties, ANY: true})
+        let mut object = json!({"type": "object", ANY: true});
+        // The API server drops an empty map, so that applying it again would count as a change.
+        if !properties.is_empty() {
+            object["properties"] = properties.into();
+        }
+        object
     } else if let Some(items) = schema.get("items") {
         json!({"type": "array", "items": structural(items)})
     } else {

@@ -292,8 +292,10 @@ async fn check_workload(review: Review) -> Review {
 /// The API server calls it when an injected pod changes its mesh, or which of its ports bypass the proxy.
 async fn check_pod_update(review: Review) -> Review {
     respond(review, async |request, pod| {
+        let old = serde_json::to_value(&request.old_object)?;
+        pod::check_proxy_label(&old, &pod)?;
         pod::check_mesh_label(&pod)?;
-        pod::check_inbound_annotations(&serde_json::to_value(&request.old_object)?, &pod)?;
+        pod::check_inbound_annotations(&old, &pod)?;
         Ok((Default::default(), Vec::new()))
     })
     .await

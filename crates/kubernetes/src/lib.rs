@@ -36,7 +36,7 @@ mod watch;
 
 pub use account::{Account, AccountToken};
 pub use chart::{ChartError, render};
-pub use cluster::{Cluster, Leftovers, OversizedNamespace, RejectedObject};
+pub use cluster::{Cluster, Leftovers, NamespaceWarning, RejectedObject};
 pub use container_patch::check_container_patch;
 pub use crd::crds;
 pub use dataplane::{POD_UID_LABEL, PodError, PodProxy, Progress};

@@ -6,7 +6,7 @@ use higuma_model::spec::{Dataplane, Inbound, MeshedPods, PodGroup};
 use higuma_model::{Key, Kind, Metric, QuotaScope, Quotas, Snapshot, quota_remedy};
 use serde::Deserialize;
 
-use crate::cluster::{Cluster, OversizedNamespace};
+use crate::cluster::{Cluster, NamespaceWarning};
 use crate::dataplane::{POD_NAME_LABEL, POD_UID_LABEL, REDIRECT_PORTS};
 use crate::objects::Pod;
 
@@ -168,7 +168,7 @@ fn within_limits(groups: BTreeMap<GroupKey<'_>, PodGroup>, max_ports: usize) -> 
 }
 
 /// Returns the namespaces whose stored MeshedPods omits pods.
-pub fn namespaces_with_omitted_pods(snapshot: &Snapshot) -> Vec<OversizedNamespace> {
+pub fn namespaces_with_omitted_pods(snapshot: &Snapshot) -> Vec<NamespaceWarning> {
     /// The part of a MeshedPods that is needed here. Skipping the groups saves parsing their addresses.
     #[derive(Deserialize)]
     struct Summary {
@@ -191,7 +191,7 @@ pub fn namespaces_with_omitted_pods(snapshot: &Snapshot) -> Vec<OversizedNamespa
              has more than {MAX_ADDRESSES} pods, or more than {PORTS_PER_SERVICE} ports of \
              differing pods for each service of its quota; {remedy}"
         );
-        namespaces.push(OversizedNamespace { name: name.into(), reason });
+        namespaces.push(NamespaceWarning { name: name.into(), reason });
     }
     namespaces
 }

@@ -591,7 +591,7 @@ fn skipped(propagation: &Propagation) -> Vec<Finding> {
             if resource.r#type == SkippedResource::NAMESPACE {
                 let message =
                     format!("namespace {} of zone {name}: {}", resource.name, resource.reason);
-                let fix = "raise the quota or split the namespace before you restart its pods";
+                let fix = "if it exceeds a quota, raise that or split the namespace; then restart its pods";
                 findings.push(finding(Status::Warning, message, fix));
                 continue;
             }

@@ -27,6 +27,7 @@ spec:
             properties:
               mtls:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   enabledBackend:
                     x-kubernetes-preserve-unknown-fields: true
@@ -35,6 +36,7 @@ spec:
                     type: array
                     items:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         name:
                           x-kubernetes-preserve-unknown-fields: true
@@ -44,22 +46,24 @@ spec:
                           description: Whether the control plane generates the CA or you provide it in Secrets.
                         dpCert:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             rotation:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 expiration:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: The lifetime of a certificate, from 10m to 10y. Defaults to 24h.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: Settings for the renewal of certificates.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Settings for the certificates of proxies.
                         conf:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             caCert:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 RSAbits:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -67,38 +71,35 @@ spec:
                                 expiration:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: The lifetime of the CA, from 1y to 100y. Defaults to 10y.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The parameters of a builtin CA.
                             cert:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 secret:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: The name of a Secret in the mesh.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The PEM certificate of a provided CA.
                             key:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 secret:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: The name of a Secret in the mesh.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The PEM private key of a provided CA.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Settings for the type of CA.
                         mode:
                           x-kubernetes-preserve-unknown-fields: true
                           description: Whether inbounds require mTLS (STRICT, the default) or also accept plaintext.
-                      x-kubernetes-preserve-unknown-fields: true
                     description: "The certificate authorities: the current one and, during a rotation, its replacement."
                   skipValidation:
                     x-kubernetes-preserve-unknown-fields: true
                     description: "Has no effect: the CA is always validated."
-                x-kubernetes-preserve-unknown-fields: true
                 description: Mutual TLS between the proxies of the mesh.
               tracing:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   defaultBackend:
                     x-kubernetes-preserve-unknown-fields: true
@@ -107,6 +108,7 @@ spec:
                     type: array
                     items:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         name:
                           x-kubernetes-preserve-unknown-fields: true
@@ -120,12 +122,11 @@ spec:
                         conf:
                           x-kubernetes-preserve-unknown-fields: true
                           description: Settings for the type of collector.
-                      x-kubernetes-preserve-unknown-fields: true
                     description: The trace collectors.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The collectors that a TrafficTrace can use.
               logging:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   defaultBackend:
                     x-kubernetes-preserve-unknown-fields: true
@@ -134,6 +135,7 @@ spec:
                     type: array
                     items:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         name:
                           x-kubernetes-preserve-unknown-fields: true
@@ -146,6 +148,7 @@ spec:
                           description: "The type of backend: file or tcp."
                         conf:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             path:
                               x-kubernetes-preserve-unknown-fields: true
@@ -153,14 +156,12 @@ spec:
                             address:
                               x-kubernetes-preserve-unknown-fields: true
                               description: The host and port that a tcp backend sends lines to.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Settings for the type of backend.
-                      x-kubernetes-preserve-unknown-fields: true
                     description: The destinations of access logs.
-                x-kubernetes-preserve-unknown-fields: true
                 description: Access log backends, which TrafficLog policies refer to.
               metrics:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   enabledBackend:
                     x-kubernetes-preserve-unknown-fields: true
@@ -169,6 +170,7 @@ spec:
                     type: array
                     items:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         name:
                           x-kubernetes-preserve-unknown-fields: true
@@ -178,6 +180,7 @@ spec:
                           description: The type of backend, which must be prometheus.
                         conf:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             port:
                               x-kubernetes-preserve-unknown-fields: true
@@ -195,6 +198,7 @@ spec:
                               type: array
                               items:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   name:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -211,10 +215,10 @@ spec:
                                   address:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: A loopback address or the Dataplane's address, which is the default.
-                                x-kubernetes-preserve-unknown-fields: true
                               description: Applications whose metrics are merged with the proxy's.
                             envoy:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 filterRegex:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -222,39 +226,36 @@ spec:
                                 usedOnly:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: Whether to omit metrics that were never updated.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: A filter for Envoy's metrics.
                             tls:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 mode:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: Either activeMTLSBackend, the default, or disabled.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The transport security of the endpoint.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Settings for the Prometheus endpoint.
-                      x-kubernetes-preserve-unknown-fields: true
                     description: The available metrics backends.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The metrics that each proxy exposes.
               networking:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   outbound:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       passthrough:
                         x-kubernetes-preserve-unknown-fields: true
                         description: >-
                           Whether transparent proxies may connect to addresses outside the mesh. Defaults
                           to true.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Settings for outbound traffic.
-                x-kubernetes-preserve-unknown-fields: true
                 description: Settings for traffic that leaves the mesh.
               routing:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   localityAwareLoadBalancing:
                     x-kubernetes-preserve-unknown-fields: true
@@ -269,37 +270,36 @@ spec:
                     description: >-
                       Whether a MeshExternalService that no MeshTrafficPermission selects denies all
                       callers.
-                x-kubernetes-preserve-unknown-fields: true
                 description: Mesh-wide routing settings.
               constraints:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   dataplaneProxy:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       requirements:
                         type: array
                         items:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             tags:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Tags that must all match. An asterisk matches any value.
-                          x-kubernetes-preserve-unknown-fields: true
                         description: Rules of which a proxy must match at least one, unless the list is empty.
                       restrictions:
                         type: array
                         items:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             tags:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Tags that must all match. An asterisk matches any value.
-                          x-kubernetes-preserve-unknown-fields: true
                         description: Rules of which a proxy must match none.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Constraints on the tags of Dataplanes.
-                x-kubernetes-preserve-unknown-fields: true
                 description: Limits on which proxies may join the mesh.
               skipCreatingInitialPolicies:
                 type: array
@@ -311,6 +311,7 @@ spec:
                   policies.
               meshServices:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   mode:
                     x-kubernetes-preserve-unknown-fields: true
@@ -319,7 +320,6 @@ spec:
                       tag. With ReachableBackends, a proxy gets only the MeshServices in its
                       reachableBackends. With Exclusive, a proxy that has reachableBackends gets only the .mesh
                       names in its reachableServices.
-                x-kubernetes-preserve-unknown-fields: true
                 description: How MeshServices are generated and used.
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
@@ -430,26 +430,26 @@ spec:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The clients, by their tags. Any entry may match.
               destinations:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The services called. Any entry may match.
             x-kubernetes-preserve-unknown-fields: true
@@ -507,35 +507,37 @@ spec:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The clients, by their tags. Any entry may match.
               destinations:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The services called. Any entry may match.
               conf:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   split:
                     type: array
                     items:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         weight:
                           x-kubernetes-preserve-unknown-fields: true
@@ -545,26 +547,26 @@ spec:
                           description: >-
                             The tags of the instances. A tag that is `*` or absent keeps the value of the
                             outbound.
-                      x-kubernetes-preserve-unknown-fields: true
                     description: Splits the traffic across destinations by weight.
                   loadBalancer:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       roundRobin:
                         type: object
-                        properties: {}
                         x-kubernetes-preserve-unknown-fields: true
                         description: Selects the instances in turn.
                       leastRequest:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           choiceCount:
                             x-kubernetes-preserve-unknown-fields: true
                             description: The number of instances to compare, at least 2. Defaults to 2.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: Selects the least busy of a few random instances.
                       ringHash:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           hashFunction:
                             x-kubernetes-preserve-unknown-fields: true
@@ -575,23 +577,19 @@ spec:
                           maxRingSize:
                             x-kubernetes-preserve-unknown-fields: true
                             description: The maximum number of entries. Defaults to 8000000.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: >-
                           Uses a hash ring. A TrafficRoute has nothing to hash, so the choice is random,
                           as in Kuma.
                       random:
                         type: object
-                        properties: {}
                         x-kubernetes-preserve-unknown-fields: true
                         description: Selects a random instance.
                       maglev:
                         type: object
-                        properties: {}
                         x-kubernetes-preserve-unknown-fields: true
                         description: >-
                           Uses a Maglev table. A TrafficRoute has nothing to hash, so the choice is
                           random, as in Kuma.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: The algorithm that selects an instance. Defaults to round robin.
                   destination:
                     x-kubernetes-preserve-unknown-fields: true
@@ -602,12 +600,15 @@ spec:
                     type: array
                     items:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         match:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             method:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 prefix:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -618,10 +619,10 @@ spec:
                                 regex:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: The whole value matches this RE2 expression.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: A condition on the method.
                             path:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 prefix:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -632,24 +633,25 @@ spec:
                                 regex:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: The whole value matches this RE2 expression.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: "A condition on the path. A prefix is compared as text: `/api` matches `/apix`."
                             headers:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Conditions on headers, by name.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Conditions that must all hold.
                         modify:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             path:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 rewritePrefix:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: Replaces the text that `match.path.prefix` matched.
                                 regex:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     pattern:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -657,18 +659,18 @@ spec:
                                     substitution:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The replacement, which can refer to groups as `\1`.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: Replaces the matches of a regular expression.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: Changes the path. Exactly one of the fields must be set.
                             host:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 value:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: The new host.
                                 fromPath:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     pattern:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -676,19 +678,19 @@ spec:
                                     substitution:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The replacement, which can refer to groups as `\1`.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: >-
                                     Derives the host from the path, by replacing the matches of a regular
                                     expression.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: Changes the `Host` header. Exactly one of the fields must be set.
                             requestHeaders:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 add:
                                   type: array
                                   items:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       name:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -699,27 +701,27 @@ spec:
                                       append:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: Keeps existing values instead of replacing them.
-                                    x-kubernetes-preserve-unknown-fields: true
                                   description: Headers to set or add.
                                 remove:
                                   type: array
                                   items:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       name:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: The header's name.
-                                    x-kubernetes-preserve-unknown-fields: true
                                   description: Headers to remove.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: Changes the headers of the request.
                             responseHeaders:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 add:
                                   type: array
                                   items:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       name:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -730,26 +732,24 @@ spec:
                                       append:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: Keeps existing values instead of replacing them.
-                                    x-kubernetes-preserve-unknown-fields: true
                                   description: Headers to set or add.
                                 remove:
                                   type: array
                                   items:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       name:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: The header's name.
-                                    x-kubernetes-preserve-unknown-fields: true
                                   description: Headers to remove.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: Changes the headers of the response.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Changes to the request and response.
                         split:
                           type: array
                           items:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               weight:
                                 x-kubernetes-preserve-unknown-fields: true
@@ -759,16 +759,13 @@ spec:
                                 description: >-
                                   The tags of the instances. A tag that is `*` or absent keeps the value of the
                                   outbound.
-                            x-kubernetes-preserve-unknown-fields: true
                           description: Splits the requests across destinations by weight.
                         destination:
                           x-kubernetes-preserve-unknown-fields: true
                           description: The tags of the instances that get all matching requests.
-                      x-kubernetes-preserve-unknown-fields: true
                     description: >-
                       Rules for HTTP requests. The first match applies, and other requests follow
                       `split` or `destination`.
-                x-kubernetes-preserve-unknown-fields: true
                 description: Where traffic goes. Exactly one of `split` and `destination` must be set.
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
@@ -818,9 +815,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -851,15 +850,16 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               from:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
@@ -885,35 +885,37 @@ spec:
                         sectionName:
                           x-kubernetes-preserve-unknown-fields: true
                           description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The clients.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         action:
                           x-kubernetes-preserve-unknown-fields: true
                           description: "`AllowWithShadowDeny` allows a call, and counts it as denied in Envoy's statistics."
-                      x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The decision for these clients. Of the items that match a client, the last one
                         decides.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for inbound traffic (Kuma 2).
               rules:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         deny:
                           type: array
                           items:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               spiffeID:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   type:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -921,18 +923,18 @@ spec:
                                   value:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: A SPIFFE ID without a trailing slash.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Matches the SPIFFE ID in the client's certificate, `spiffe://MESH/SERVICE`.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: A condition on the client of an inbound.
                           description: Clients that are denied.
                         allow:
                           type: array
                           items:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               spiffeID:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   type:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -940,18 +942,18 @@ spec:
                                   value:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: A SPIFFE ID without a trailing slash.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Matches the SPIFFE ID in the client's certificate, `spiffe://MESH/SERVICE`.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: A condition on the client of an inbound.
                           description: Clients that are allowed.
                         allowWithShadowDeny:
                           type: array
                           items:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               spiffeID:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   type:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -959,18 +961,13 @@ spec:
                                   value:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: A SPIFFE ID without a trailing slash.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Matches the SPIFFE ID in the client's certificate, `spiffe://MESH/SERVICE`.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: A condition on the client of an inbound.
                           description: Clients that are allowed, and counted as denied in Envoy's statistics.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The clients to allow and deny. The entries of all policies count, and a denial
                         always wins.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for inbound traffic.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -1017,9 +1014,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -1050,15 +1049,16 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               to:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
@@ -1079,10 +1079,10 @@ spec:
                         sectionName:
                           x-kubernetes-preserve-unknown-fields: true
                           description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The destinations.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         connectionTimeout:
                           x-kubernetes-preserve-unknown-fields: true
@@ -1096,6 +1096,7 @@ spec:
                             defaults to 1h for outbounds and 2h for inbounds. TCP has no default.
                         http:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             requestTimeout:
                               x-kubernetes-preserve-unknown-fields: true
@@ -1114,27 +1115,26 @@ spec:
                             requestHeadersTimeout:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Time to receive all headers of a request.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Timeouts for HTTP, HTTP/2 and gRPC.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The timeouts. `0s` disables one.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for outbound traffic.
               from:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
                           description: The kind of the target.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The clients.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         connectionTimeout:
                           x-kubernetes-preserve-unknown-fields: true
@@ -1148,6 +1148,7 @@ spec:
                             defaults to 1h for outbounds and 2h for inbounds. TCP has no default.
                         http:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             requestTimeout:
                               x-kubernetes-preserve-unknown-fields: true
@@ -1166,24 +1167,24 @@ spec:
                             requestHeadersTimeout:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Time to receive all headers of a request.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Timeouts for HTTP, HTTP/2 and gRPC.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The timeouts. `0s` disables one.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for inbound traffic (Kuma 2).
               rules:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     matches:
                       type: array
                       items:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           spiffeID:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               type:
                                 x-kubernetes-preserve-unknown-fields: true
@@ -1191,13 +1192,12 @@ spec:
                               value:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: A SPIFFE ID without a trailing slash.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: Matches the SPIFFE ID in the client's certificate, `spiffe://MESH/SERVICE`.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: A condition on the client of an inbound.
                       description: The clients that the rule applies to; any entry may match. Defaults to all.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         connectionTimeout:
                           x-kubernetes-preserve-unknown-fields: true
@@ -1211,6 +1211,7 @@ spec:
                             defaults to 1h for outbounds and 2h for inbounds. TCP has no default.
                         http:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             requestTimeout:
                               x-kubernetes-preserve-unknown-fields: true
@@ -1229,13 +1230,9 @@ spec:
                             requestHeadersTimeout:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Time to receive all headers of a request.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Timeouts for HTTP, HTTP/2 and gRPC.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The timeouts. `0s` disables one.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for inbound traffic.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -1284,9 +1281,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -1317,15 +1316,16 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               to:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
@@ -1346,20 +1346,22 @@ spec:
                         sectionName:
                           x-kubernetes-preserve-unknown-fields: true
                           description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The destinations.
                     rules:
                       type: array
                       items:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           matches:
                             type: array
                             items:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 path:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     type:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -1367,7 +1369,6 @@ spec:
                                     value:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: An absolute path, or an RE2 expression for the whole path.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: A condition on the path, without the query.
                                 method:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -1376,6 +1377,7 @@ spec:
                                   type: array
                                   items:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       type:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -1386,12 +1388,12 @@ spec:
                                       value:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: The value, or an RE2 expression for the whole value.
-                                    x-kubernetes-preserve-unknown-fields: true
                                   description: Conditions on query parameters.
                                 headers:
                                   type: array
                                   items:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       type:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -1402,32 +1404,34 @@ spec:
                                       value:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: The value, its prefix, or an RE2 expression for the whole value.
-                                    x-kubernetes-preserve-unknown-fields: true
                                     description: A condition on a header.
                                   description: Conditions on headers.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: Conditions that must all hold.
                             description: >-
                               The requests that the rule applies to. Any entry may match. Rules of several
                               policies that have identical matches merge.
                           default:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               filters:
                                 type: array
                                 items:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     type:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The type of the filter. The field of the same name configures it.
                                     requestHeaderModifier:
                                       type: object
+                                      x-kubernetes-preserve-unknown-fields: true
                                       properties:
                                         set:
                                           type: array
                                           items:
                                             type: object
+                                            x-kubernetes-preserve-unknown-fields: true
                                             properties:
                                               name:
                                                 x-kubernetes-preserve-unknown-fields: true
@@ -1435,12 +1439,12 @@ spec:
                                               value:
                                                 x-kubernetes-preserve-unknown-fields: true
                                                 description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
-                                            x-kubernetes-preserve-unknown-fields: true
                                           description: Headers to set, replacing any existing values.
                                         add:
                                           type: array
                                           items:
                                             type: object
+                                            x-kubernetes-preserve-unknown-fields: true
                                             properties:
                                               name:
                                                 x-kubernetes-preserve-unknown-fields: true
@@ -1448,22 +1452,22 @@ spec:
                                               value:
                                                 x-kubernetes-preserve-unknown-fields: true
                                                 description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
-                                            x-kubernetes-preserve-unknown-fields: true
                                           description: Headers to add, keeping any existing values.
                                         remove:
                                           type: array
                                           items:
                                             x-kubernetes-preserve-unknown-fields: true
                                           description: The names of headers to remove.
-                                      x-kubernetes-preserve-unknown-fields: true
                                       description: Changes the headers of the request.
                                     responseHeaderModifier:
                                       type: object
+                                      x-kubernetes-preserve-unknown-fields: true
                                       properties:
                                         set:
                                           type: array
                                           items:
                                             type: object
+                                            x-kubernetes-preserve-unknown-fields: true
                                             properties:
                                               name:
                                                 x-kubernetes-preserve-unknown-fields: true
@@ -1471,12 +1475,12 @@ spec:
                                               value:
                                                 x-kubernetes-preserve-unknown-fields: true
                                                 description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
-                                            x-kubernetes-preserve-unknown-fields: true
                                           description: Headers to set, replacing any existing values.
                                         add:
                                           type: array
                                           items:
                                             type: object
+                                            x-kubernetes-preserve-unknown-fields: true
                                             properties:
                                               name:
                                                 x-kubernetes-preserve-unknown-fields: true
@@ -1484,17 +1488,16 @@ spec:
                                               value:
                                                 x-kubernetes-preserve-unknown-fields: true
                                                 description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
-                                            x-kubernetes-preserve-unknown-fields: true
                                           description: Headers to add, keeping any existing values.
                                         remove:
                                           type: array
                                           items:
                                             x-kubernetes-preserve-unknown-fields: true
                                           description: The names of headers to remove.
-                                      x-kubernetes-preserve-unknown-fields: true
                                       description: Changes the headers of the response.
                                     requestRedirect:
                                       type: object
+                                      x-kubernetes-preserve-unknown-fields: true
                                       properties:
                                         scheme:
                                           x-kubernetes-preserve-unknown-fields: true
@@ -1504,6 +1507,7 @@ spec:
                                           description: The host of the new URL. Defaults to that of the request.
                                         path:
                                           type: object
+                                          x-kubernetes-preserve-unknown-fields: true
                                           properties:
                                             type:
                                               x-kubernetes-preserve-unknown-fields: true
@@ -1514,7 +1518,6 @@ spec:
                                             replacePrefixMatch:
                                               x-kubernetes-preserve-unknown-fields: true
                                               description: Replaces the segments that a PathPrefix matched.
-                                          x-kubernetes-preserve-unknown-fields: true
                                           description: The path of the new URL. Defaults to that of the request.
                                         port:
                                           x-kubernetes-preserve-unknown-fields: true
@@ -1522,16 +1525,17 @@ spec:
                                         statusCode:
                                           x-kubernetes-preserve-unknown-fields: true
                                           description: The status of the response. Defaults to 302.
-                                      x-kubernetes-preserve-unknown-fields: true
                                       description: Responds with a redirect instead of forwarding the request.
                                     urlRewrite:
                                       type: object
+                                      x-kubernetes-preserve-unknown-fields: true
                                       properties:
                                         hostname:
                                           x-kubernetes-preserve-unknown-fields: true
                                           description: The new `Host` header.
                                         path:
                                           type: object
+                                          x-kubernetes-preserve-unknown-fields: true
                                           properties:
                                             type:
                                               x-kubernetes-preserve-unknown-fields: true
@@ -1542,18 +1546,18 @@ spec:
                                             replacePrefixMatch:
                                               x-kubernetes-preserve-unknown-fields: true
                                               description: Replaces the segments that a PathPrefix matched.
-                                          x-kubernetes-preserve-unknown-fields: true
                                           description: The new path.
-                                      x-kubernetes-preserve-unknown-fields: true
                                       description: Changes the host or path that the backend sees.
                                     requestMirror:
                                       type: object
+                                      x-kubernetes-preserve-unknown-fields: true
                                       properties:
                                         percentage:
                                           x-kubernetes-preserve-unknown-fields: true
                                           description: The percentage of requests to copy. Defaults to 100.
                                         backendRef:
                                           type: object
+                                          x-kubernetes-preserve-unknown-fields: true
                                           properties:
                                             kind:
                                               x-kubernetes-preserve-unknown-fields: true
@@ -1583,18 +1587,16 @@ spec:
                                             sectionName:
                                               x-kubernetes-preserve-unknown-fields: true
                                               description: The name of the resource's port, instead of port.
-                                          x-kubernetes-preserve-unknown-fields: true
                                           description: The backend that receives the copies. Its responses are discarded.
-                                      x-kubernetes-preserve-unknown-fields: true
                                       description: >-
                                         Sends a copy of the request to another backend, with `-shadow` appended to its
                                         host.
-                                  x-kubernetes-preserve-unknown-fields: true
                                 description: Changes to the request and response.
                               backendRefs:
                                 type: array
                                 items:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     kind:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -1624,20 +1626,15 @@ spec:
                                     sectionName:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The name of the resource's port, instead of port.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: >-
                                     A port of a MeshService, MeshMultiZoneService or MeshExternalService, or else
                                     the instances with a service tag in all zones.
                                 description: >-
                                   The backends. Defaults to the destination itself. One that has no instances
                                   fails its share of the requests with status 500.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: What happens to the requests.
-                        x-kubernetes-preserve-unknown-fields: true
                       description: "The rules. The most specific match takes a request: by path (Exact, the longest PathPrefix, RegularExpression, none), then method, number of headers and number of query parameters. A request that matches none goes to the destination itself."
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for outbound traffic.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -1686,9 +1683,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -1719,15 +1718,16 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               to:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
@@ -1748,20 +1748,22 @@ spec:
                         sectionName:
                           x-kubernetes-preserve-unknown-fields: true
                           description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The destinations.
                     rules:
                       type: array
                       items:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           default:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               backendRefs:
                                 type: array
                                 items:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     kind:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -1791,18 +1793,13 @@ spec:
                                     sectionName:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The name of the resource's port, instead of port.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: >-
                                     A port of a MeshService, MeshMultiZoneService or MeshExternalService, or else
                                     the instances with a service tag in all zones.
                                 description: The backends. Connections to one that has no instances are closed.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: Where connections go.
-                        x-kubernetes-preserve-unknown-fields: true
                       description: The rule for all connections to the destination.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for outbound traffic.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -1849,9 +1846,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -1882,15 +1881,16 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               to:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
@@ -1911,21 +1911,22 @@ spec:
                         sectionName:
                           x-kubernetes-preserve-unknown-fields: true
                           description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The destinations.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         tcp:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             maxConnectAttempt:
                               x-kubernetes-preserve-unknown-fields: true
                               description: The number of attempts to connect. Defaults to 5.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: For services with the protocol `tcp`.
                         http:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             numRetries:
                               x-kubernetes-preserve-unknown-fields: true
@@ -1939,6 +1940,7 @@ spec:
                                 the default.
                             backOff:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 baseInterval:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -1946,15 +1948,16 @@ spec:
                                 maxInterval:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: The longest interval. Defaults to ten times `baseInterval`.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The exponential back-off between attempts, with jitter.
                             rateLimitedBackOff:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 resetHeaders:
                                   type: array
                                   items:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       name:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -1962,12 +1965,10 @@ spec:
                                       format:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: The meaning of the header's value.
-                                    x-kubernetes-preserve-unknown-fields: true
                                   description: The headers that say when to retry, in order of preference.
                                 maxInterval:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: A header that asks for a longer wait is ignored. Defaults to 300s.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: A back-off that the server chooses with a response header.
                             retryOn:
                               type: array
@@ -1978,6 +1979,7 @@ spec:
                               type: array
                               items:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   type:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -1988,13 +1990,13 @@ spec:
                                   value:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The value, its prefix, or an RE2 expression for the whole value.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: A condition on a header.
                               description: Also retries a response that meets any of these conditions.
                             retriableRequestHeaders:
                               type: array
                               items:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   type:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -2005,7 +2007,6 @@ spec:
                                   value:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The value, its prefix, or an RE2 expression for the whole value.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: A condition on a header.
                               description: >-
                                 Limits retries to requests that meet any of these conditions, or have a method
@@ -2014,6 +2015,7 @@ spec:
                               type: array
                               items:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   predicate:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -2028,7 +2030,6 @@ spec:
                                     description: >-
                                       For OmitPreviousPriorities, the number of attempts in each priority. Defaults
                                       to 2.
-                                x-kubernetes-preserve-unknown-fields: true
                               description: >-
                                 The instances that a retry avoids. Defaults to OmitPreviousHosts and
                                 OmitPreviousPriorities.
@@ -2037,10 +2038,10 @@ spec:
                               description: >-
                                 The number of attempts to find an instance that `hostSelection` accepts.
                                 Defaults to 5.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: For services with the protocol `http` or `http2`.
                         grpc:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             numRetries:
                               x-kubernetes-preserve-unknown-fields: true
@@ -2054,6 +2055,7 @@ spec:
                                 the default.
                             backOff:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 baseInterval:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -2061,15 +2063,16 @@ spec:
                                 maxInterval:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: The longest interval. Defaults to ten times `baseInterval`.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The exponential back-off between attempts, with jitter.
                             rateLimitedBackOff:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 resetHeaders:
                                   type: array
                                   items:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       name:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -2077,12 +2080,10 @@ spec:
                                       format:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: The meaning of the header's value.
-                                    x-kubernetes-preserve-unknown-fields: true
                                   description: The headers that say when to retry, in order of preference.
                                 maxInterval:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: A header that asks for a longer wait is ignored. Defaults to 300s.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: A back-off that the server chooses with a response header.
                             retryOn:
                               type: array
@@ -2091,15 +2092,11 @@ spec:
                               description: >-
                                 The gRPC statuses to retry. Defaults to Canceled, ResourceExhausted,
                                 Unavailable and lost connections.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: For services with the protocol `grpc`.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The retries for each protocol. A request that no application received is always
                         retried.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for outbound traffic.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -2146,9 +2143,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -2179,15 +2178,16 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               to:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
@@ -2208,24 +2208,27 @@ spec:
                         sectionName:
                           x-kubernetes-preserve-unknown-fields: true
                           description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The destinations.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         backends:
                           type: array
                           items:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               type:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The type of the backend. The field of the same name configures it.
                               tcp:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   format:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       type:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -2239,6 +2242,7 @@ spec:
                                         type: array
                                         items:
                                           type: object
+                                          x-kubernetes-preserve-unknown-fields: true
                                           properties:
                                             key:
                                               x-kubernetes-preserve-unknown-fields: true
@@ -2246,25 +2250,24 @@ spec:
                                             value:
                                               x-kubernetes-preserve-unknown-fields: true
                                               description: Text with Envoy's operators and the `%KUMA_…%` placeholders.
-                                          x-kubernetes-preserve-unknown-fields: true
                                         description: The fields of a JSON object.
                                       omitEmptyValues:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: Omits values that are unknown, instead of writing `-` or null.
-                                    x-kubernetes-preserve-unknown-fields: true
                                     description: The format of a line. Defaults to Kuma's plain format for the protocol.
                                   address:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The collector's `HOST:PORT`.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: >-
                                   Sends lines to a TCP collector. Lines are dropped, and counted, while it is
                                   unreachable.
                               file:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   format:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       type:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -2278,6 +2281,7 @@ spec:
                                         type: array
                                         items:
                                           type: object
+                                          x-kubernetes-preserve-unknown-fields: true
                                           properties:
                                             key:
                                               x-kubernetes-preserve-unknown-fields: true
@@ -2285,25 +2289,24 @@ spec:
                                             value:
                                               x-kubernetes-preserve-unknown-fields: true
                                               description: Text with Envoy's operators and the `%KUMA_…%` placeholders.
-                                          x-kubernetes-preserve-unknown-fields: true
                                         description: The fields of a JSON object.
                                       omitEmptyValues:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: Omits values that are unknown, instead of writing `-` or null.
-                                    x-kubernetes-preserve-unknown-fields: true
                                     description: The format of a line. Defaults to Kuma's plain format for the protocol.
                                   path:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The absolute path. Its directory must exist and be writable by the proxy.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Appends lines to a file on the proxy's host. The file is not rotated.
                               openTelemetry:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   attributes:
                                     type: array
                                     items:
                                       type: object
+                                      x-kubernetes-preserve-unknown-fields: true
                                       properties:
                                         key:
                                           x-kubernetes-preserve-unknown-fields: true
@@ -2311,7 +2314,6 @@ spec:
                                         value:
                                           x-kubernetes-preserve-unknown-fields: true
                                           description: Text with Envoy's operators and the `%KUMA_…%` placeholders.
-                                      x-kubernetes-preserve-unknown-fields: true
                                     description: The attributes of each record.
                                   body:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -2323,6 +2325,7 @@ spec:
                                       to 4317.
                                   backendRef:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       kind:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -2330,47 +2333,47 @@ spec:
                                       labels:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: The labels that it must have. `kuma.io/display-name` is its name.
-                                    x-kubernetes-preserve-unknown-fields: true
                                     description: The collector, instead of endpoint. Of several matches, the oldest is used.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Sends records to an OpenTelemetry collector.
-                            x-kubernetes-preserve-unknown-fields: true
                           description: The backends. An empty list turns logging off.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         Where to log. In `to`, the winning policy's backends replace the others. In
                         `from` and `rules`, every item logs on its own.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for outbound traffic.
               from:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
                           description: The kind of the target.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The clients.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         backends:
                           type: array
                           items:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               type:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The type of the backend. The field of the same name configures it.
                               tcp:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   format:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       type:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -2384,6 +2387,7 @@ spec:
                                         type: array
                                         items:
                                           type: object
+                                          x-kubernetes-preserve-unknown-fields: true
                                           properties:
                                             key:
                                               x-kubernetes-preserve-unknown-fields: true
@@ -2391,25 +2395,24 @@ spec:
                                             value:
                                               x-kubernetes-preserve-unknown-fields: true
                                               description: Text with Envoy's operators and the `%KUMA_…%` placeholders.
-                                          x-kubernetes-preserve-unknown-fields: true
                                         description: The fields of a JSON object.
                                       omitEmptyValues:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: Omits values that are unknown, instead of writing `-` or null.
-                                    x-kubernetes-preserve-unknown-fields: true
                                     description: The format of a line. Defaults to Kuma's plain format for the protocol.
                                   address:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The collector's `HOST:PORT`.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: >-
                                   Sends lines to a TCP collector. Lines are dropped, and counted, while it is
                                   unreachable.
                               file:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   format:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       type:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -2423,6 +2426,7 @@ spec:
                                         type: array
                                         items:
                                           type: object
+                                          x-kubernetes-preserve-unknown-fields: true
                                           properties:
                                             key:
                                               x-kubernetes-preserve-unknown-fields: true
@@ -2430,25 +2434,24 @@ spec:
                                             value:
                                               x-kubernetes-preserve-unknown-fields: true
                                               description: Text with Envoy's operators and the `%KUMA_…%` placeholders.
-                                          x-kubernetes-preserve-unknown-fields: true
                                         description: The fields of a JSON object.
                                       omitEmptyValues:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: Omits values that are unknown, instead of writing `-` or null.
-                                    x-kubernetes-preserve-unknown-fields: true
                                     description: The format of a line. Defaults to Kuma's plain format for the protocol.
                                   path:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The absolute path. Its directory must exist and be writable by the proxy.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Appends lines to a file on the proxy's host. The file is not rotated.
                               openTelemetry:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   attributes:
                                     type: array
                                     items:
                                       type: object
+                                      x-kubernetes-preserve-unknown-fields: true
                                       properties:
                                         key:
                                           x-kubernetes-preserve-unknown-fields: true
@@ -2456,7 +2459,6 @@ spec:
                                         value:
                                           x-kubernetes-preserve-unknown-fields: true
                                           description: Text with Envoy's operators and the `%KUMA_…%` placeholders.
-                                      x-kubernetes-preserve-unknown-fields: true
                                     description: The attributes of each record.
                                   body:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -2468,6 +2470,7 @@ spec:
                                       to 4317.
                                   backendRef:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       kind:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -2475,30 +2478,28 @@ spec:
                                       labels:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: The labels that it must have. `kuma.io/display-name` is its name.
-                                    x-kubernetes-preserve-unknown-fields: true
                                     description: The collector, instead of endpoint. Of several matches, the oldest is used.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Sends records to an OpenTelemetry collector.
-                            x-kubernetes-preserve-unknown-fields: true
                           description: The backends. An empty list turns logging off.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         Where to log. In `to`, the winning policy's backends replace the others. In
                         `from` and `rules`, every item logs on its own.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for inbound traffic (Kuma 2).
               rules:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     matches:
                       type: array
                       items:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           spiffeID:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               type:
                                 x-kubernetes-preserve-unknown-fields: true
@@ -2506,27 +2507,29 @@ spec:
                               value:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: A SPIFFE ID without a trailing slash.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: Matches the SPIFFE ID in the client's certificate, `spiffe://MESH/SERVICE`.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: A condition on the client of an inbound.
                       description: The clients that the rule applies to; any entry may match. Defaults to all.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         backends:
                           type: array
                           items:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               type:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The type of the backend. The field of the same name configures it.
                               tcp:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   format:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       type:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -2540,6 +2543,7 @@ spec:
                                         type: array
                                         items:
                                           type: object
+                                          x-kubernetes-preserve-unknown-fields: true
                                           properties:
                                             key:
                                               x-kubernetes-preserve-unknown-fields: true
@@ -2547,25 +2551,24 @@ spec:
                                             value:
                                               x-kubernetes-preserve-unknown-fields: true
                                               description: Text with Envoy's operators and the `%KUMA_…%` placeholders.
-                                          x-kubernetes-preserve-unknown-fields: true
                                         description: The fields of a JSON object.
                                       omitEmptyValues:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: Omits values that are unknown, instead of writing `-` or null.
-                                    x-kubernetes-preserve-unknown-fields: true
                                     description: The format of a line. Defaults to Kuma's plain format for the protocol.
                                   address:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The collector's `HOST:PORT`.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: >-
                                   Sends lines to a TCP collector. Lines are dropped, and counted, while it is
                                   unreachable.
                               file:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   format:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       type:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -2579,6 +2582,7 @@ spec:
                                         type: array
                                         items:
                                           type: object
+                                          x-kubernetes-preserve-unknown-fields: true
                                           properties:
                                             key:
                                               x-kubernetes-preserve-unknown-fields: true
@@ -2586,25 +2590,24 @@ spec:
                                             value:
                                               x-kubernetes-preserve-unknown-fields: true
                                               description: Text with Envoy's operators and the `%KUMA_…%` placeholders.
-                                          x-kubernetes-preserve-unknown-fields: true
                                         description: The fields of a JSON object.
                                       omitEmptyValues:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: Omits values that are unknown, instead of writing `-` or null.
-                                    x-kubernetes-preserve-unknown-fields: true
                                     description: The format of a line. Defaults to Kuma's plain format for the protocol.
                                   path:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The absolute path. Its directory must exist and be writable by the proxy.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Appends lines to a file on the proxy's host. The file is not rotated.
                               openTelemetry:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   attributes:
                                     type: array
                                     items:
                                       type: object
+                                      x-kubernetes-preserve-unknown-fields: true
                                       properties:
                                         key:
                                           x-kubernetes-preserve-unknown-fields: true
@@ -2612,7 +2615,6 @@ spec:
                                         value:
                                           x-kubernetes-preserve-unknown-fields: true
                                           description: Text with Envoy's operators and the `%KUMA_…%` placeholders.
-                                      x-kubernetes-preserve-unknown-fields: true
                                     description: The attributes of each record.
                                   body:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -2624,6 +2626,7 @@ spec:
                                       to 4317.
                                   backendRef:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       kind:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -2631,19 +2634,13 @@ spec:
                                       labels:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: The labels that it must have. `kuma.io/display-name` is its name.
-                                    x-kubernetes-preserve-unknown-fields: true
                                     description: The collector, instead of endpoint. Of several matches, the oldest is used.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Sends records to an OpenTelemetry collector.
-                            x-kubernetes-preserve-unknown-fields: true
                           description: The backends. An empty list turns logging off.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         Where to log. In `to`, the winning policy's backends replace the others. In
                         `from` and `rules`, every item logs on its own.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for inbound traffic.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -2699,33 +2696,35 @@ spec:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The clients, by their tags. Any entry may match.
               destinations:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The services called. Any entry may match.
               conf:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   http:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       numRetries:
                         x-kubernetes-preserve-unknown-fields: true
@@ -2735,6 +2734,7 @@ spec:
                         description: The time that one attempt may take until its response begins.
                       backOff:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           baseInterval:
                             x-kubernetes-preserve-unknown-fields: true
@@ -2742,7 +2742,6 @@ spec:
                           maxInterval:
                             x-kubernetes-preserve-unknown-fields: true
                             description: The longest interval. Defaults to ten times `baseInterval`.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: The exponential back-off between attempts, with jitter.
                       retriableStatusCodes:
                         type: array
@@ -2759,18 +2758,18 @@ spec:
                         items:
                           x-kubernetes-preserve-unknown-fields: true
                         description: The conditions. Defaults to `gateway_error`.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: For services with the protocol `http` or `http2`.
                   tcp:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       maxConnectAttempts:
                         x-kubernetes-preserve-unknown-fields: true
                         description: The number of attempts to connect.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: For services with the protocol `tcp`.
                   grpc:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       retryOn:
                         type: array
@@ -2787,6 +2786,7 @@ spec:
                         description: The time that one attempt may take until its response begins.
                       backOff:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           baseInterval:
                             x-kubernetes-preserve-unknown-fields: true
@@ -2794,11 +2794,8 @@ spec:
                           maxInterval:
                             x-kubernetes-preserve-unknown-fields: true
                             description: The longest interval. Defaults to ten times `baseInterval`.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: The exponential back-off between attempts, with jitter.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: For services with the protocol `grpc`.
-                x-kubernetes-preserve-unknown-fields: true
                 description: >-
                   The retries for each protocol. A request that no application received is always
                   retried.
@@ -2857,44 +2854,46 @@ spec:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The clients, by their tags. Any entry may match.
               destinations:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The services called. Any entry may match.
               conf:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   connectTimeout:
                     x-kubernetes-preserve-unknown-fields: true
                     description: Time to establish a connection.
                   tcp:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       idleTimeout:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Time after which a connection without data is closed.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Timeouts for TCP services.
                   http:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       requestTimeout:
                         x-kubernetes-preserve-unknown-fields: true
@@ -2908,10 +2907,10 @@ spec:
                       maxStreamDuration:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Time from the start of a request to the end of its response.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Timeouts for HTTP, HTTP/2 and gRPC services.
                   grpc:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       streamIdleTimeout:
                         x-kubernetes-preserve-unknown-fields: true
@@ -2919,9 +2918,7 @@ spec:
                       maxStreamDuration:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Time from the start of a call to its end.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Timeouts for gRPC services, where `http` does not set them.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The timeouts. Those that are not set keep the defaults of MeshTimeout.
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
@@ -2978,35 +2975,35 @@ spec:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The clients, by their tags. Any entry may match.
               destinations:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The services called. Any entry may match.
               conf:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   backend:
                     x-kubernetes-preserve-unknown-fields: true
                     description: The name of a backend in the Mesh's `logging`. Defaults to its `defaultBackend`.
-                x-kubernetes-preserve-unknown-fields: true
                 description: Where to log.
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
@@ -3054,35 +3051,37 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               selector:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   dataplaneTags:
                     x-kubernetes-preserve-unknown-fields: true
                     description: Tags that an inbound must all have.
                   dataplaneLabels:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       matchLabels:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Labels that must all be present.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Selects Dataplanes by their labels.
                   dataplaneRef:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       name:
                         x-kubernetes-preserve-unknown-fields: true
                         description: The name of the Dataplane.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Selects one Dataplane.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The Dataplanes of this zone that serve it. Set exactly one field.
               ports:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     name:
                       x-kubernetes-preserve-unknown-fields: true
@@ -3100,10 +3099,8 @@ spec:
                       description: >-
                         The protocol. Defaults to tcp, which is also used for kafka and if an inbound
                         is TCP.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A port of a service.
                 description: The ports that clients call.
-            x-kubernetes-preserve-unknown-fields: true
             description: The definition of the MeshService.
           labelsGeneration:
             type: integer
@@ -3151,26 +3148,28 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               selector:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   meshService:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       matchLabels:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Labels that must all be present.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: >-
                       Selects MeshServices by their labels, such as `kuma.io/display-name` and
                       `kuma.io/zone`.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The MeshServices that serve it.
               ports:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     name:
                       x-kubernetes-preserve-unknown-fields: true
@@ -3185,12 +3184,10 @@ spec:
                       description: >-
                         The protocol. Defaults to tcp, which is also used for kafka and if an inbound
                         is TCP.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A port of a service.
                 description: >-
                   The ports that clients call. Each leads to the MeshServices' ports with the
                   same number.
-            x-kubernetes-preserve-unknown-fields: true
             description: The definition of the MeshMultiZoneService.
           labelsGeneration:
             type: integer
@@ -3238,44 +3235,44 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               selector:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   meshService:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       matchLabels:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Labels that must all be present.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: >-
                       Selects MeshServices. The label `kuma.io/origin` is `zone` in a service's own
                       zone, and `global` elsewhere.
                   meshMultiZoneService:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       matchLabels:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Labels that must all be present.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Selects MeshMultiZoneServices.
                   meshExternalService:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       matchLabels:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Labels that must all be present.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Selects MeshExternalServices.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The services that get a name. Set exactly one field.
               template:
                 x-kubernetes-preserve-unknown-fields: true
                 description: >-
                   The host name. It can use `{{ .Name }}`, `{{ .DisplayName }}`, `{{ .Namespace
                   }}`, `{{ .Mesh }}`, `{{ .Zone }}` and `{{ label "key" }}`.
-            x-kubernetes-preserve-unknown-fields: true
             description: The definition of the HostnameGenerator.
           labelsGeneration:
             type: integer
@@ -3331,17 +3328,18 @@ spec:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The inbounds, in any zone, that get a name. Any entry may match.
               conf:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   host:
                     x-kubernetes-preserve-unknown-fields: true
@@ -3353,6 +3351,7 @@ spec:
                     type: array
                     items:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         name:
                           x-kubernetes-preserve-unknown-fields: true
@@ -3360,11 +3359,9 @@ spec:
                         tagKey:
                           x-kubernetes-preserve-unknown-fields: true
                           description: The tag. Defaults to name.
-                      x-kubernetes-preserve-unknown-fields: true
                     description: >-
                       The tags that the templates can use. A name leads to the instances with the
                       same values of all of them. One must be `kuma.io/service`.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The name and port.
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
@@ -3412,9 +3409,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -3445,15 +3444,16 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               to:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
@@ -3474,13 +3474,14 @@ spec:
                         sectionName:
                           x-kubernetes-preserve-unknown-fields: true
                           description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The destinations.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         connectionLimits:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             maxConnections:
                               x-kubernetes-preserve-unknown-fields: true
@@ -3497,12 +3498,12 @@ spec:
                             maxRequests:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Requests in progress.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: >-
                             Limits on concurrency. Requests beyond them fail with 503. There are none by
                             default.
                         outlierDetection:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             disabled:
                               x-kubernetes-preserve-unknown-fields: true
@@ -3530,33 +3531,35 @@ spec:
                                 Defaults to 50.
                             detectors:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 totalFailures:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     consecutive:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The number of failures in a row. Defaults to 5.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: Responses with a status of 500 or more, and connection failures.
                                 gatewayFailures:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     consecutive:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The number of failures in a row. Defaults to 5.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: Responses with the status 502, 503 or 504.
                                 localOriginFailures:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     consecutive:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The number of failures in a row. Defaults to 5.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: Connection failures and timeouts. Requires splitExternalAndLocalErrors.
                                 successRate:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     minimumHosts:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -3567,10 +3570,10 @@ spec:
                                     standardDeviationFactor:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The distance from the mean in standard deviations. Defaults to 1.9.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: A success rate far below that of the other instances.
                                 failurePercentage:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     minimumHosts:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -3581,36 +3584,34 @@ spec:
                                     threshold:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The percentage of failed requests. Defaults to 85.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: A failure rate above a threshold.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The conditions that eject an instance.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: >-
                             Ejects instances that fail. By default, only connection failures eject an
                             instance.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The limits and detectors. They apply to each proxy on its own.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for outbound traffic.
               from:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
                           description: The kind of the target.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The clients.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         connectionLimits:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             maxConnections:
                               x-kubernetes-preserve-unknown-fields: true
@@ -3627,12 +3628,12 @@ spec:
                             maxRequests:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Requests in progress.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: >-
                             Limits on concurrency. Requests beyond them fail with 503. There are none by
                             default.
                         outlierDetection:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             disabled:
                               x-kubernetes-preserve-unknown-fields: true
@@ -3660,33 +3661,35 @@ spec:
                                 Defaults to 50.
                             detectors:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 totalFailures:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     consecutive:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The number of failures in a row. Defaults to 5.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: Responses with a status of 500 or more, and connection failures.
                                 gatewayFailures:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     consecutive:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The number of failures in a row. Defaults to 5.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: Responses with the status 502, 503 or 504.
                                 localOriginFailures:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     consecutive:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The number of failures in a row. Defaults to 5.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: Connection failures and timeouts. Requires splitExternalAndLocalErrors.
                                 successRate:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     minimumHosts:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -3697,10 +3700,10 @@ spec:
                                     standardDeviationFactor:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The distance from the mean in standard deviations. Defaults to 1.9.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: A success rate far below that of the other instances.
                                 failurePercentage:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     minimumHosts:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -3711,28 +3714,26 @@ spec:
                                     threshold:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The percentage of failed requests. Defaults to 85.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: A failure rate above a threshold.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The conditions that eject an instance.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: >-
                             Ejects instances that fail. By default, only connection failures eject an
                             instance.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The limits and detectors. They apply to each proxy on its own.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for inbound traffic (Kuma 2).
               rules:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         connectionLimits:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             maxConnections:
                               x-kubernetes-preserve-unknown-fields: true
@@ -3749,12 +3750,12 @@ spec:
                             maxRequests:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Requests in progress.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: >-
                             Limits on concurrency. Requests beyond them fail with 503. There are none by
                             default.
                         outlierDetection:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             disabled:
                               x-kubernetes-preserve-unknown-fields: true
@@ -3782,33 +3783,35 @@ spec:
                                 Defaults to 50.
                             detectors:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 totalFailures:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     consecutive:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The number of failures in a row. Defaults to 5.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: Responses with a status of 500 or more, and connection failures.
                                 gatewayFailures:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     consecutive:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The number of failures in a row. Defaults to 5.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: Responses with the status 502, 503 or 504.
                                 localOriginFailures:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     consecutive:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The number of failures in a row. Defaults to 5.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: Connection failures and timeouts. Requires splitExternalAndLocalErrors.
                                 successRate:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     minimumHosts:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -3819,10 +3822,10 @@ spec:
                                     standardDeviationFactor:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The distance from the mean in standard deviations. Defaults to 1.9.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: A success rate far below that of the other instances.
                                 failurePercentage:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     minimumHosts:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -3833,19 +3836,13 @@ spec:
                                     threshold:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: The percentage of failed requests. Defaults to 85.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: A failure rate above a threshold.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The conditions that eject an instance.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: >-
                             Ejects instances that fail. By default, only connection failures eject an
                             instance.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The limits and detectors. They apply to each proxy on its own.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for inbound traffic.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -3892,9 +3889,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -3925,15 +3924,16 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               from:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
@@ -3959,18 +3959,20 @@ spec:
                         sectionName:
                           x-kubernetes-preserve-unknown-fields: true
                           description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The clients.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         http:
                           type: array
                           items:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               abort:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   httpStatus:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -3978,10 +3980,10 @@ spec:
                                   percentage:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The percentage of requests.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Responds without calling the application.
                               delay:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   value:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -3989,10 +3991,10 @@ spec:
                                   percentage:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The percentage of requests.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Delays the request.
                               responseBandwidth:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   limit:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -4002,28 +4004,27 @@ spec:
                                   percentage:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The percentage of requests.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Slows the response down.
-                            x-kubernetes-preserve-unknown-fields: true
                           description: The faults for HTTP requests, in order.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The faults. Every matching item of `rules` applies, and the last matching item
                         of `from`.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for inbound traffic (Kuma 2).
               rules:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     matches:
                       type: array
                       items:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           spiffeID:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               type:
                                 x-kubernetes-preserve-unknown-fields: true
@@ -4031,21 +4032,22 @@ spec:
                               value:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: A SPIFFE ID without a trailing slash.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: Matches the SPIFFE ID in the client's certificate, `spiffe://MESH/SERVICE`.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: A condition on the client of an inbound.
                       description: The clients that the rule applies to; any entry may match. Defaults to all.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         http:
                           type: array
                           items:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               abort:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   httpStatus:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -4053,10 +4055,10 @@ spec:
                                   percentage:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The percentage of requests.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Responds without calling the application.
                               delay:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   value:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -4064,10 +4066,10 @@ spec:
                                   percentage:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The percentage of requests.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Delays the request.
                               responseBandwidth:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   limit:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -4077,17 +4079,12 @@ spec:
                                   percentage:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The percentage of requests.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: Slows the response down.
-                            x-kubernetes-preserve-unknown-fields: true
                           description: The faults for HTTP requests, in order.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The faults. Every matching item of `rules` applies, and the last matching item
                         of `from`.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for inbound traffic.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -4136,9 +4133,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -4169,15 +4168,16 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               to:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
@@ -4198,10 +4198,10 @@ spec:
                         sectionName:
                           x-kubernetes-preserve-unknown-fields: true
                           description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The destinations.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         interval:
                           x-kubernetes-preserve-unknown-fields: true
@@ -4252,6 +4252,7 @@ spec:
                             Defaults to 50.
                         http:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             disabled:
                               x-kubernetes-preserve-unknown-fields: true
@@ -4261,11 +4262,13 @@ spec:
                               description: The path to request. Defaults to /.
                             requestHeadersToAdd:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 set:
                                   type: array
                                   items:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       name:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -4273,12 +4276,12 @@ spec:
                                       value:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
-                                    x-kubernetes-preserve-unknown-fields: true
                                   description: Headers to set, replacing any existing values.
                                 add:
                                   type: array
                                   items:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       name:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -4286,19 +4289,17 @@ spec:
                                       value:
                                         x-kubernetes-preserve-unknown-fields: true
                                         description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
-                                    x-kubernetes-preserve-unknown-fields: true
                                   description: Headers to add, keeping any existing values.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: Headers of the request.
                             expectedStatuses:
                               type: array
                               items:
                                 x-kubernetes-preserve-unknown-fields: true
                               description: The statuses of a healthy instance. Defaults to 200.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: The check for HTTP and HTTP/2 services.
                         tcp:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             disabled:
                               x-kubernetes-preserve-unknown-fields: true
@@ -4311,10 +4312,10 @@ spec:
                               items:
                                 x-kubernetes-preserve-unknown-fields: true
                               description: Pieces of text that the response must contain, in order.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: The check for TCP services.
                         grpc:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             disabled:
                               x-kubernetes-preserve-unknown-fields: true
@@ -4325,15 +4326,11 @@ spec:
                             authority:
                               x-kubernetes-preserve-unknown-fields: true
                               description: The :authority of the request.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: The check for gRPC services.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The checks. The block for the service's protocol is used, and `tcp` if that one
                         is disabled.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for outbound traffic.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -4382,9 +4379,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -4415,15 +4414,16 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               to:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
@@ -4444,24 +4444,27 @@ spec:
                         sectionName:
                           x-kubernetes-preserve-unknown-fields: true
                           description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The destinations.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         localityAwareness:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             disabled:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Sends traffic to all zones alike, unless localZone or crossZone is set.
                             localZone:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 affinityTags:
                                   type: array
                                   items:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       key:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -4471,34 +4474,35 @@ spec:
                                         description: >-
                                           The weight of those instances; all others together have 1. Defaults to 9 for
                                           the last tag, 90 for the one before, and so on.
-                                    x-kubernetes-preserve-unknown-fields: true
                                   description: >-
                                     Prefers the instances that have the client's value of a tag. The first match
                                     counts.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: >-
                                 Preferences within the client's zone. With this, other zones get traffic only
                                 by crossZone.failover.
                             crossZone:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 failover:
                                   type: array
                                   items:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       from:
                                         type: object
+                                        x-kubernetes-preserve-unknown-fields: true
                                         properties:
                                           zones:
                                             type: array
                                             items:
                                               x-kubernetes-preserve-unknown-fields: true
                                             description: The names of the zones.
-                                        x-kubernetes-preserve-unknown-fields: true
                                         description: The clients' zones. Defaults to all.
                                       to:
                                         type: object
+                                        x-kubernetes-preserve-unknown-fields: true
                                         properties:
                                           type:
                                             x-kubernetes-preserve-unknown-fields: true
@@ -4508,41 +4512,38 @@ spec:
                                             items:
                                               x-kubernetes-preserve-unknown-fields: true
                                             description: The zones for Only and AnyExcept.
-                                        x-kubernetes-preserve-unknown-fields: true
                                         description: The zones to use.
-                                    x-kubernetes-preserve-unknown-fields: true
                                   description: >-
                                     Groups of zones in order of preference. A zone that no rule matches gets no
                                     traffic.
                                 failoverThreshold:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     percentage:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: >-
                                         Traffic spills over once a smaller percentage of instances is healthy. Defaults
                                         to 50.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: When to start using the next group.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The zones to use if the client's own has too few healthy instances.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: >-
                             The preferred instances and zones. With any policy of this kind, the client's
                             own zone comes first.
                         loadBalancer:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             type:
                               x-kubernetes-preserve-unknown-fields: true
                               description: The algorithm. The field of the same name configures it.
                             roundRobin:
                               type: object
-                              properties: {}
                               x-kubernetes-preserve-unknown-fields: true
                               description: Takes the instances in turn.
                             leastRequest:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 choiceCount:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -4552,10 +4553,10 @@ spec:
                                   description: >-
                                     How much active requests count if instances have different weights. Defaults to
                                     1.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: Takes the least busy of some random instances.
                             ringHash:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 hashFunction:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -4570,6 +4571,7 @@ spec:
                                   type: array
                                   items:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       type:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -4579,14 +4581,15 @@ spec:
                                         description: Whether later entries are skipped if the request has this part.
                                       header:
                                         type: object
+                                        x-kubernetes-preserve-unknown-fields: true
                                         properties:
                                           name:
                                             x-kubernetes-preserve-unknown-fields: true
                                             description: The name.
-                                        x-kubernetes-preserve-unknown-fields: true
                                         description: A request header.
                                       cookie:
                                         type: object
+                                        x-kubernetes-preserve-unknown-fields: true
                                         properties:
                                           name:
                                             x-kubernetes-preserve-unknown-fields: true
@@ -4599,43 +4602,40 @@ spec:
                                           path:
                                             x-kubernetes-preserve-unknown-fields: true
                                             description: The path of an added cookie.
-                                        x-kubernetes-preserve-unknown-fields: true
                                         description: A cookie.
                                       connection:
                                         type: object
+                                        x-kubernetes-preserve-unknown-fields: true
                                         properties:
                                           sourceIP:
                                             x-kubernetes-preserve-unknown-fields: true
                                             description: Whether to hash the application's IP address.
-                                        x-kubernetes-preserve-unknown-fields: true
                                         description: The client's connection.
                                       queryParameter:
                                         type: object
+                                        x-kubernetes-preserve-unknown-fields: true
                                         properties:
                                           name:
                                             x-kubernetes-preserve-unknown-fields: true
                                             description: The name.
-                                        x-kubernetes-preserve-unknown-fields: true
                                         description: A query parameter.
                                       filterState:
                                         type: object
+                                        x-kubernetes-preserve-unknown-fields: true
                                         properties:
                                           key:
                                             x-kubernetes-preserve-unknown-fields: true
                                             description: The object's name.
-                                        x-kubernetes-preserve-unknown-fields: true
                                         description: An object in Envoy's filter state.
-                                    x-kubernetes-preserve-unknown-fields: true
                                   description: An older place for the top-level hashPolicies.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: Consistent hashing on a ring.
                             random:
                               type: object
-                              properties: {}
                               x-kubernetes-preserve-unknown-fields: true
                               description: Takes any instance.
                             maglev:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 tableSize:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -4644,6 +4644,7 @@ spec:
                                   type: array
                                   items:
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       type:
                                         x-kubernetes-preserve-unknown-fields: true
@@ -4653,14 +4654,15 @@ spec:
                                         description: Whether later entries are skipped if the request has this part.
                                       header:
                                         type: object
+                                        x-kubernetes-preserve-unknown-fields: true
                                         properties:
                                           name:
                                             x-kubernetes-preserve-unknown-fields: true
                                             description: The name.
-                                        x-kubernetes-preserve-unknown-fields: true
                                         description: A request header.
                                       cookie:
                                         type: object
+                                        x-kubernetes-preserve-unknown-fields: true
                                         properties:
                                           name:
                                             x-kubernetes-preserve-unknown-fields: true
@@ -4673,44 +4675,41 @@ spec:
                                           path:
                                             x-kubernetes-preserve-unknown-fields: true
                                             description: The path of an added cookie.
-                                        x-kubernetes-preserve-unknown-fields: true
                                         description: A cookie.
                                       connection:
                                         type: object
+                                        x-kubernetes-preserve-unknown-fields: true
                                         properties:
                                           sourceIP:
                                             x-kubernetes-preserve-unknown-fields: true
                                             description: Whether to hash the application's IP address.
-                                        x-kubernetes-preserve-unknown-fields: true
                                         description: The client's connection.
                                       queryParameter:
                                         type: object
+                                        x-kubernetes-preserve-unknown-fields: true
                                         properties:
                                           name:
                                             x-kubernetes-preserve-unknown-fields: true
                                             description: The name.
-                                        x-kubernetes-preserve-unknown-fields: true
                                         description: A query parameter.
                                       filterState:
                                         type: object
+                                        x-kubernetes-preserve-unknown-fields: true
                                         properties:
                                           key:
                                             x-kubernetes-preserve-unknown-fields: true
                                             description: The object's name.
-                                        x-kubernetes-preserve-unknown-fields: true
                                         description: An object in Envoy's filter state.
-                                    x-kubernetes-preserve-unknown-fields: true
                                   description: An older place for the top-level hashPolicies.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: >-
                                 Consistent hashing with a table, which is faster but moves more keys on a
                                 change.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: The algorithm. Defaults to RoundRobin.
                         hashPolicies:
                           type: array
                           items:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               type:
                                 x-kubernetes-preserve-unknown-fields: true
@@ -4720,14 +4719,15 @@ spec:
                                 description: Whether later entries are skipped if the request has this part.
                               header:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   name:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The name.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: A request header.
                               cookie:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   name:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -4740,41 +4740,36 @@ spec:
                                   path:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The path of an added cookie.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: A cookie.
                               connection:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   sourceIP:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: Whether to hash the application's IP address.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: The client's connection.
                               queryParameter:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   name:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The name.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: A query parameter.
                               filterState:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   key:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The object's name.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: An object in Envoy's filter state.
-                            x-kubernetes-preserve-unknown-fields: true
                           description: >-
                             The parts of a request that RingHash and Maglev hash. A request without them
                             goes to any instance.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: How a client chooses an instance.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for outbound traffic.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -4823,9 +4818,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -4856,33 +4853,36 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               default:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   sidecar:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       profiles:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           appendProfiles:
                             type: array
                             items:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 name:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: >-
                                     Basic covers traffic, errors, latency and saturation, and all that the
                                     dashboards use.
-                              x-kubernetes-preserve-unknown-fields: true
                             description: The sets to start from, of which the widest counts. Defaults to Basic.
                           exclude:
                             type: array
                             items:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 type:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -4890,12 +4890,12 @@ spec:
                                 match:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: The text, or an RE2 pattern for any part of the name.
-                              x-kubernetes-preserve-unknown-fields: true
                             description: Metrics to leave out.
                           include:
                             type: array
                             items:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 type:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -4903,19 +4903,17 @@ spec:
                                 match:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: The text, or an RE2 pattern for any part of the name.
-                              x-kubernetes-preserve-unknown-fields: true
                             description: Metrics to add, even if they are excluded.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: Selects metrics by their Prometheus names.
                       includeUnused:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Whether to include metrics that have never changed. Defaults to false.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: The selection of Envoy's metrics.
                   applications:
                     type: array
                     items:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         name:
                           x-kubernetes-preserve-unknown-fields: true
@@ -4929,18 +4927,19 @@ spec:
                         path:
                           x-kubernetes-preserve-unknown-fields: true
                           description: Defaults to /metrics.
-                      x-kubernetes-preserve-unknown-fields: true
                     description: Applications whose Prometheus metrics are added to the proxy's.
                   backends:
                     type: array
                     items:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         type:
                           x-kubernetes-preserve-unknown-fields: true
                           description: The type of the backend. The field of the same name configures it.
                         prometheus:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             clientId:
                               x-kubernetes-preserve-unknown-fields: true
@@ -4953,18 +4952,18 @@ spec:
                               description: Defaults to /metrics.
                             tls:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 mode:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: >-
                                     Disabled lets anyone scrape. ActiveMTLSBackend requires a certificate of the
                                     mesh.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The protection of the endpoint.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: An endpoint on the proxy's address for Prometheus to scrape.
                         openTelemetry:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             endpoint:
                               x-kubernetes-preserve-unknown-fields: true
@@ -4973,6 +4972,7 @@ spec:
                                 to 4317.
                             backendRef:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 kind:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -4980,18 +4980,13 @@ spec:
                                 labels:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: The labels that it must have. `kuma.io/display-name` is its name.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The collector, instead of endpoint. Of several matches, the oldest is used.
                             refreshInterval:
                               x-kubernetes-preserve-unknown-fields: true
                               description: The time between exports, at least 1s. Defaults to 1m.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: An OpenTelemetry collector that the agent exports to.
-                      x-kubernetes-preserve-unknown-fields: true
                     description: Who gets the metrics. Without any, the proxy exposes none.
-                x-kubernetes-preserve-unknown-fields: true
                 description: What is collected, and who gets it.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -5040,9 +5035,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -5073,10 +5070,10 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               default:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   passthroughMode:
                     x-kubernetes-preserve-unknown-fields: true
@@ -5085,6 +5082,7 @@ spec:
                     type: array
                     items:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         type:
                           x-kubernetes-preserve-unknown-fields: true
@@ -5098,11 +5096,8 @@ spec:
                         protocol:
                           x-kubernetes-preserve-unknown-fields: true
                           description: Defaults to tcp. A Domain needs a protocol that carries the name.
-                      x-kubernetes-preserve-unknown-fields: true
                     description: The allowed destinations. The lists of all policies add up.
-                x-kubernetes-preserve-unknown-fields: true
                 description: What is let through.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -5151,9 +5146,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -5184,21 +5181,24 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               default:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   appendModifications:
                     type: array
                     items:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         cluster:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             match:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 origin:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -5218,7 +5218,6 @@ spec:
                                 routeConfigurationName:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: For a virtual host, the name of its route configuration.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The conditions, which must all hold. Defaults to everything.
                             operation:
                               x-kubernetes-preserve-unknown-fields: true
@@ -5230,6 +5229,7 @@ spec:
                               type: array
                               items:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   op:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -5243,17 +5243,17 @@ spec:
                                   from:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The source pointer for move and copy.
-                                x-kubernetes-preserve-unknown-fields: true
                               description: >-
                                 For a patch, RFC 6902 operations instead of value. For a filter, they apply to
                                 its typedConfig.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Changes clusters.
                         listener:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             match:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 origin:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -5273,7 +5273,6 @@ spec:
                                 routeConfigurationName:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: For a virtual host, the name of its route configuration.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The conditions, which must all hold. Defaults to everything.
                             operation:
                               x-kubernetes-preserve-unknown-fields: true
@@ -5285,6 +5284,7 @@ spec:
                               type: array
                               items:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   op:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -5298,17 +5298,17 @@ spec:
                                   from:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The source pointer for move and copy.
-                                x-kubernetes-preserve-unknown-fields: true
                               description: >-
                                 For a patch, RFC 6902 operations instead of value. For a filter, they apply to
                                 its typedConfig.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Changes listeners.
                         networkFilter:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             match:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 origin:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -5328,7 +5328,6 @@ spec:
                                 routeConfigurationName:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: For a virtual host, the name of its route configuration.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The conditions, which must all hold. Defaults to everything.
                             operation:
                               x-kubernetes-preserve-unknown-fields: true
@@ -5340,6 +5339,7 @@ spec:
                               type: array
                               items:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   op:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -5353,17 +5353,17 @@ spec:
                                   from:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The source pointer for move and copy.
-                                x-kubernetes-preserve-unknown-fields: true
                               description: >-
                                 For a patch, RFC 6902 operations instead of value. For a filter, they apply to
                                 its typedConfig.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Changes the network filters of listeners.
                         httpFilter:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             match:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 origin:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -5383,7 +5383,6 @@ spec:
                                 routeConfigurationName:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: For a virtual host, the name of its route configuration.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The conditions, which must all hold. Defaults to everything.
                             operation:
                               x-kubernetes-preserve-unknown-fields: true
@@ -5395,6 +5394,7 @@ spec:
                               type: array
                               items:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   op:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -5408,17 +5408,17 @@ spec:
                                   from:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The source pointer for move and copy.
-                                x-kubernetes-preserve-unknown-fields: true
                               description: >-
                                 For a patch, RFC 6902 operations instead of value. For a filter, they apply to
                                 its typedConfig.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Changes the HTTP filters of listeners.
                         virtualHost:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             match:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 origin:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -5438,7 +5438,6 @@ spec:
                                 routeConfigurationName:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: For a virtual host, the name of its route configuration.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The conditions, which must all hold. Defaults to everything.
                             operation:
                               x-kubernetes-preserve-unknown-fields: true
@@ -5450,6 +5449,7 @@ spec:
                               type: array
                               items:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   op:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -5463,18 +5463,13 @@ spec:
                                   from:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The source pointer for move and copy.
-                                x-kubernetes-preserve-unknown-fields: true
                               description: >-
                                 For a patch, RFC 6902 operations instead of value. For a filter, they apply to
                                 its typedConfig.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Changes the virtual hosts of route configurations.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: One change, with exactly one field.
                     description: The changes, in order. The lists of all policies add up.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The changes. A change that Envoy rejects is reported and skipped.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -5521,9 +5516,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -5554,35 +5551,39 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               from:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
                           description: The kind of the target.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The clients.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         local:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             http:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 disabled:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: Turns off a limit that another policy or rule sets.
                                 requestRate:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     num:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -5590,21 +5591,23 @@ spec:
                                     interval:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: More than 50ms.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: The allowed rate.
                                 onRateLimit:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     status:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: Defaults to 429.
                                     headers:
                                       type: object
+                                      x-kubernetes-preserve-unknown-fields: true
                                       properties:
                                         set:
                                           type: array
                                           items:
                                             type: object
+                                            x-kubernetes-preserve-unknown-fields: true
                                             properties:
                                               name:
                                                 x-kubernetes-preserve-unknown-fields: true
@@ -5612,12 +5615,12 @@ spec:
                                               value:
                                                 x-kubernetes-preserve-unknown-fields: true
                                                 description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
-                                            x-kubernetes-preserve-unknown-fields: true
                                           description: Headers to set, replacing any existing values.
                                         add:
                                           type: array
                                           items:
                                             type: object
+                                            x-kubernetes-preserve-unknown-fields: true
                                             properties:
                                               name:
                                                 x-kubernetes-preserve-unknown-fields: true
@@ -5625,22 +5628,20 @@ spec:
                                               value:
                                                 x-kubernetes-preserve-unknown-fields: true
                                                 description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
-                                            x-kubernetes-preserve-unknown-fields: true
                                           description: Headers to add, keeping any existing values.
-                                      x-kubernetes-preserve-unknown-fields: true
                                       description: Headers of the response.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: The response to a request beyond it.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The limit on HTTP requests.
                             tcp:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 disabled:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: Turns off a limit that another policy sets.
                                 connectionRate:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     num:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -5648,30 +5649,28 @@ spec:
                                     interval:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: More than 50ms.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: The allowed rate. Connections beyond it are closed.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The limit on new connections. Changing it closes the inbound's open ones.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: >-
                             Limits that each proxy enforces on its own, so three instances allow three
                             times as much.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The limits. The clients of one rule share them.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for inbound traffic (Kuma 2).
               rules:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     matches:
                       type: array
                       items:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           spiffeID:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               type:
                                 x-kubernetes-preserve-unknown-fields: true
@@ -5679,25 +5678,27 @@ spec:
                               value:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: A SPIFFE ID without a trailing slash.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: Matches the SPIFFE ID in the client's certificate, `spiffe://MESH/SERVICE`.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: A condition on the client of an inbound.
                       description: The clients that the rule applies to; any entry may match. Defaults to all.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         local:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             http:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 disabled:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: Turns off a limit that another policy or rule sets.
                                 requestRate:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     num:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -5705,21 +5706,23 @@ spec:
                                     interval:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: More than 50ms.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: The allowed rate.
                                 onRateLimit:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     status:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: Defaults to 429.
                                     headers:
                                       type: object
+                                      x-kubernetes-preserve-unknown-fields: true
                                       properties:
                                         set:
                                           type: array
                                           items:
                                             type: object
+                                            x-kubernetes-preserve-unknown-fields: true
                                             properties:
                                               name:
                                                 x-kubernetes-preserve-unknown-fields: true
@@ -5727,12 +5730,12 @@ spec:
                                               value:
                                                 x-kubernetes-preserve-unknown-fields: true
                                                 description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
-                                            x-kubernetes-preserve-unknown-fields: true
                                           description: Headers to set, replacing any existing values.
                                         add:
                                           type: array
                                           items:
                                             type: object
+                                            x-kubernetes-preserve-unknown-fields: true
                                             properties:
                                               name:
                                                 x-kubernetes-preserve-unknown-fields: true
@@ -5740,22 +5743,20 @@ spec:
                                               value:
                                                 x-kubernetes-preserve-unknown-fields: true
                                                 description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
-                                            x-kubernetes-preserve-unknown-fields: true
                                           description: Headers to add, keeping any existing values.
-                                      x-kubernetes-preserve-unknown-fields: true
                                       description: Headers of the response.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: The response to a request beyond it.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The limit on HTTP requests.
                             tcp:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 disabled:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: Turns off a limit that another policy sets.
                                 connectionRate:
                                   type: object
+                                  x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     num:
                                       x-kubernetes-preserve-unknown-fields: true
@@ -5763,19 +5764,13 @@ spec:
                                     interval:
                                       x-kubernetes-preserve-unknown-fields: true
                                       description: More than 50ms.
-                                  x-kubernetes-preserve-unknown-fields: true
                                   description: The allowed rate. Connections beyond it are closed.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The limit on new connections. Changing it closes the inbound's open ones.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: >-
                             Limits that each proxy enforces on its own, so three instances allow three
                             times as much.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The limits. The clients of one rule share them.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for inbound traffic.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -5824,9 +5819,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -5857,23 +5854,24 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               from:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     targetRef:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         kind:
                           x-kubernetes-preserve-unknown-fields: true
                           description: The kind of the target.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The clients.
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         mode:
                           x-kubernetes-preserve-unknown-fields: true
@@ -5882,6 +5880,7 @@ spec:
                             to the Mesh's mode.
                         tlsVersion:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             min:
                               x-kubernetes-preserve-unknown-fields: true
@@ -5889,7 +5888,6 @@ spec:
                             max:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Defaults to TLS12 for clients, unless min is higher, and to TLS13 for servers.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: The versions of clients and servers. Only for the whole mesh.
                         tlsCiphers:
                           type: array
@@ -5898,17 +5896,17 @@ spec:
                           description: >-
                             The cipher suites for TLS 1.2. Only for the whole mesh. Workload keys need an
                             ECDSA suite.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The TLS settings. They have no effect in a mesh without mTLS.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for inbound traffic (Kuma 2).
               rules:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     default:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         mode:
                           x-kubernetes-preserve-unknown-fields: true
@@ -5917,6 +5915,7 @@ spec:
                             to the Mesh's mode.
                         tlsVersion:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             min:
                               x-kubernetes-preserve-unknown-fields: true
@@ -5924,7 +5923,6 @@ spec:
                             max:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Defaults to TLS12 for clients, unless min is higher, and to TLS13 for servers.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: The versions of clients and servers. Only for the whole mesh.
                         tlsCiphers:
                           type: array
@@ -5933,11 +5931,8 @@ spec:
                           description: >-
                             The cipher suites for TLS 1.2. Only for the whole mesh. Workload keys need an
                             ECDSA suite.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The TLS settings. They have no effect in a mesh without mTLS.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: Settings for inbound traffic.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -5986,9 +5981,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRef:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   kind:
                     x-kubernetes-preserve-unknown-fields: true
@@ -6019,21 +6016,23 @@ spec:
                     items:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The proxies that the policy configures. Defaults to the whole mesh.
               default:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   backends:
                     type: array
                     items:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         type:
                           x-kubernetes-preserve-unknown-fields: true
                           description: The type of the collector. The field of the same name configures it.
                         zipkin:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             url:
                               x-kubernetes-preserve-unknown-fields: true
@@ -6047,10 +6046,10 @@ spec:
                             sharedSpanContext:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Whether a client and its server share a span. Defaults to true.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: A collector with Zipkin's API, such as Jaeger. Proxies propagate B3 headers.
                         datadog:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             url:
                               x-kubernetes-preserve-unknown-fields: true
@@ -6060,10 +6059,10 @@ spec:
                               description: >-
                                 Whether to report SERVICE_INBOUND and SERVICE_OUTBOUND_DESTINATION as separate
                                 services.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: A Datadog agent.
                         openTelemetry:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             endpoint:
                               x-kubernetes-preserve-unknown-fields: true
@@ -6072,6 +6071,7 @@ spec:
                                 to 4317.
                             backendRef:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 kind:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -6079,14 +6079,12 @@ spec:
                                 labels:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: The labels that it must have. `kuma.io/display-name` is its name.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The collector, instead of endpoint. Of several matches, the oldest is used.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: An OpenTelemetry collector. Proxies propagate the traceparent header.
-                      x-kubernetes-preserve-unknown-fields: true
                     description: The collector. An empty list turns tracing off.
                   sampling:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       overall:
                         x-kubernetes-preserve-unknown-fields: true
@@ -6097,12 +6095,12 @@ spec:
                       random:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Of the requests that are not part of a trace yet. Defaults to 100.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: The percentages of requests that are traced.
                   tags:
                     type: array
                     items:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         name:
                           x-kubernetes-preserve-unknown-fields: true
@@ -6112,6 +6110,7 @@ spec:
                           description: A fixed value.
                         header:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             name:
                               x-kubernetes-preserve-unknown-fields: true
@@ -6119,13 +6118,9 @@ spec:
                             default:
                               x-kubernetes-preserve-unknown-fields: true
                               description: The value if the header is absent. Without one, the tag is omitted.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Takes the value from a request header.
-                      x-kubernetes-preserve-unknown-fields: true
                     description: Tags of each span, besides kuma.mesh, kuma.zone and kuma.workload.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The collector, and which requests are traced.
-            x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:
             type: integer
@@ -6181,30 +6176,31 @@ spec:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The clients, by their tags. Any entry may match.
               destinations:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The services called. Any entry may match.
               conf:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   interval:
                     x-kubernetes-preserve-unknown-fields: true
@@ -6222,33 +6218,35 @@ spec:
                     description: Whether connection failures and timeouts count only for localErrors.
                   detectors:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       totalErrors:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           consecutive:
                             x-kubernetes-preserve-unknown-fields: true
                             description: The number of failures in a row. Defaults to 5.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: Responses with a status of 500 or more, and connection failures.
                       gatewayErrors:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           consecutive:
                             x-kubernetes-preserve-unknown-fields: true
                             description: The number of failures in a row. Defaults to 5.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: Responses with the status 502, 503 or 504.
                       localErrors:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           consecutive:
                             x-kubernetes-preserve-unknown-fields: true
                             description: The number of failures in a row. Defaults to 5.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: Connection failures and timeouts. Requires splitExternalAndLocalErrors.
                       standardDeviation:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           requestVolume:
                             x-kubernetes-preserve-unknown-fields: true
@@ -6259,10 +6257,10 @@ spec:
                           factor:
                             x-kubernetes-preserve-unknown-fields: true
                             description: The distance from the mean in standard deviations.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: A success rate far below that of the other instances.
                       failure:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           minimumHosts:
                             x-kubernetes-preserve-unknown-fields: true
@@ -6273,12 +6271,11 @@ spec:
                           threshold:
                             x-kubernetes-preserve-unknown-fields: true
                             description: The percentage of failed requests. Defaults to 85.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: A failure rate above a threshold.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: The conditions that eject an instance.
                   thresholds:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       maxConnections:
                         x-kubernetes-preserve-unknown-fields: true
@@ -6295,9 +6292,7 @@ spec:
                       maxRequests:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Requests in progress.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Limits on concurrency.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The limits and detectors. The defaults are those of MeshCircuitBreaker.
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
@@ -6354,33 +6349,35 @@ spec:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The clients, by their tags. Any entry may match.
               destinations:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The services called. Any entry may match.
               conf:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   abort:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       httpStatus:
                         x-kubernetes-preserve-unknown-fields: true
@@ -6388,10 +6385,10 @@ spec:
                       percentage:
                         x-kubernetes-preserve-unknown-fields: true
                         description: The percentage of requests.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Responds without calling the application.
                   delay:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       value:
                         x-kubernetes-preserve-unknown-fields: true
@@ -6399,10 +6396,10 @@ spec:
                       percentage:
                         x-kubernetes-preserve-unknown-fields: true
                         description: The percentage of requests.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Delays the request.
                   responseBandwidth:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       limit:
                         x-kubernetes-preserve-unknown-fields: true
@@ -6412,9 +6409,7 @@ spec:
                       percentage:
                         x-kubernetes-preserve-unknown-fields: true
                         description: The percentage of requests.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Slows the response down.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The faults for HTTP requests.
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
@@ -6471,30 +6466,31 @@ spec:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The clients, by their tags. Any entry may match.
               destinations:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The services called. Any entry may match.
               conf:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   interval:
                     x-kubernetes-preserve-unknown-fields: true
@@ -6545,6 +6541,7 @@ spec:
                       Defaults to 50.
                   http:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       path:
                         x-kubernetes-preserve-unknown-fields: true
@@ -6553,9 +6550,11 @@ spec:
                         type: array
                         items:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             header:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 key:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -6563,22 +6562,20 @@ spec:
                                 value:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: The value.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The header.
                             append:
                               x-kubernetes-preserve-unknown-fields: true
                               description: Whether existing values are kept. Defaults to true.
-                          x-kubernetes-preserve-unknown-fields: true
                         description: Headers of the request.
                       expectedStatuses:
                         type: array
                         items:
                           x-kubernetes-preserve-unknown-fields: true
                         description: The statuses of a healthy instance. Defaults to 200.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Checks with an HTTP request.
                   tcp:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       send:
                         x-kubernetes-preserve-unknown-fields: true
@@ -6588,9 +6585,7 @@ spec:
                         items:
                           x-kubernetes-preserve-unknown-fields: true
                         description: Sequences of bytes that the response must contain, in order.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: Checks with an exchange of bytes.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The check. Without `http` or `tcp`, it only connects to the instance's proxy.
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
@@ -6647,17 +6642,18 @@ spec:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The proxies, by their tags. Any entry may match.
               conf:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   imports:
                     type: array
@@ -6668,12 +6664,15 @@ spec:
                     type: array
                     items:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         cluster:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             match:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 origin:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -6693,7 +6692,6 @@ spec:
                                 routeConfigurationName:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: For a virtual host, the name of its route configuration.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The conditions, which must all hold. Defaults to everything.
                             operation:
                               x-kubernetes-preserve-unknown-fields: true
@@ -6705,6 +6703,7 @@ spec:
                               type: array
                               items:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   op:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -6718,17 +6717,17 @@ spec:
                                   from:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The source pointer for move and copy.
-                                x-kubernetes-preserve-unknown-fields: true
                               description: >-
                                 For a patch, RFC 6902 operations instead of value. For a filter, they apply to
                                 its typedConfig.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Changes clusters.
                         listener:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             match:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 origin:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -6748,7 +6747,6 @@ spec:
                                 routeConfigurationName:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: For a virtual host, the name of its route configuration.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The conditions, which must all hold. Defaults to everything.
                             operation:
                               x-kubernetes-preserve-unknown-fields: true
@@ -6760,6 +6758,7 @@ spec:
                               type: array
                               items:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   op:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -6773,17 +6772,17 @@ spec:
                                   from:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The source pointer for move and copy.
-                                x-kubernetes-preserve-unknown-fields: true
                               description: >-
                                 For a patch, RFC 6902 operations instead of value. For a filter, they apply to
                                 its typedConfig.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Changes listeners.
                         networkFilter:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             match:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 origin:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -6803,7 +6802,6 @@ spec:
                                 routeConfigurationName:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: For a virtual host, the name of its route configuration.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The conditions, which must all hold. Defaults to everything.
                             operation:
                               x-kubernetes-preserve-unknown-fields: true
@@ -6815,6 +6813,7 @@ spec:
                               type: array
                               items:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   op:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -6828,17 +6827,17 @@ spec:
                                   from:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The source pointer for move and copy.
-                                x-kubernetes-preserve-unknown-fields: true
                               description: >-
                                 For a patch, RFC 6902 operations instead of value. For a filter, they apply to
                                 its typedConfig.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Changes the network filters of listeners.
                         httpFilter:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             match:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 origin:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -6858,7 +6857,6 @@ spec:
                                 routeConfigurationName:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: For a virtual host, the name of its route configuration.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The conditions, which must all hold. Defaults to everything.
                             operation:
                               x-kubernetes-preserve-unknown-fields: true
@@ -6870,6 +6868,7 @@ spec:
                               type: array
                               items:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   op:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -6883,17 +6882,17 @@ spec:
                                   from:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The source pointer for move and copy.
-                                x-kubernetes-preserve-unknown-fields: true
                               description: >-
                                 For a patch, RFC 6902 operations instead of value. For a filter, they apply to
                                 its typedConfig.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Changes the HTTP filters of listeners.
                         virtualHost:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             match:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 origin:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -6913,7 +6912,6 @@ spec:
                                 routeConfigurationName:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: For a virtual host, the name of its route configuration.
-                              x-kubernetes-preserve-unknown-fields: true
                               description: The conditions, which must all hold. Defaults to everything.
                             operation:
                               x-kubernetes-preserve-unknown-fields: true
@@ -6925,6 +6923,7 @@ spec:
                               type: array
                               items:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   op:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -6938,16 +6937,12 @@ spec:
                                   from:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The source pointer for move and copy.
-                                x-kubernetes-preserve-unknown-fields: true
                               description: >-
                                 For a patch, RFC 6902 operations instead of value. For a filter, they apply to
                                 its typedConfig.
-                          x-kubernetes-preserve-unknown-fields: true
                           description: Changes the virtual hosts of route configurations.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: One change, with exactly one field.
                     description: The changes, in order.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The changes. A change that Envoy rejects is reported and skipped.
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
@@ -7004,33 +6999,35 @@ spec:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The clients, by their tags. Any entry may match.
               destinations:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The services called. Any entry may match.
               conf:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   http:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       requests:
                         x-kubernetes-preserve-unknown-fields: true
@@ -7040,6 +7037,7 @@ spec:
                         description: More than 50ms.
                       onRateLimit:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           status:
                             x-kubernetes-preserve-unknown-fields: true
@@ -7048,6 +7046,7 @@ spec:
                             type: array
                             items:
                               type: object
+                              x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 key:
                                   x-kubernetes-preserve-unknown-fields: true
@@ -7058,13 +7057,9 @@ spec:
                                 append:
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: Whether existing values are kept.
-                              x-kubernetes-preserve-unknown-fields: true
                             description: Headers of the response.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: The response to a request beyond the limit.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: The limit on HTTP requests.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The limit that each proxy enforces for each source.
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
@@ -7121,22 +7116,22 @@ spec:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
                       x-kubernetes-preserve-unknown-fields: true
                       description: >-
                         The tags that must all match. The value `*` matches any value of a tag that is
                         present.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A tag selector.
                 description: The proxies, by their tags. Any entry may match.
               conf:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   backend:
                     x-kubernetes-preserve-unknown-fields: true
                     description: The name of a backend in the Mesh's `tracing`. Defaults to its `defaultBackend`.
-                x-kubernetes-preserve-unknown-fields: true
                 description: Where to send spans.
             x-kubernetes-preserve-unknown-fields: true
           labelsGeneration:
@@ -7185,9 +7180,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               endpoint:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   address:
                     x-kubernetes-preserve-unknown-fields: true
@@ -7200,12 +7197,10 @@ spec:
                   path:
                     x-kubernetes-preserve-unknown-fields: true
                     description: For http, the path before /v1/traces, /v1/metrics and /v1/logs.
-                x-kubernetes-preserve-unknown-fields: true
                 description: Where the collector listens.
               protocol:
                 x-kubernetes-preserve-unknown-fields: true
                 description: The transport. With http, port 443 uses TLS.
-            x-kubernetes-preserve-unknown-fields: true
             description: The definition of the MeshOpenTelemetryBackend.
           labelsGeneration:
             type: integer
@@ -7251,9 +7246,11 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               match:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   type:
                     x-kubernetes-preserve-unknown-fields: true
@@ -7264,12 +7261,12 @@ spec:
                   protocol:
                     x-kubernetes-preserve-unknown-fields: true
                     description: The protocol of applications and servers.
-                x-kubernetes-preserve-unknown-fields: true
                 description: What applications connect to.
               endpoints:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     address:
                       x-kubernetes-preserve-unknown-fields: true
@@ -7280,17 +7277,18 @@ spec:
                     priority:
                       x-kubernetes-preserve-unknown-fields: true
                       description: Endpoints with a higher number are used only if too few others are healthy.
-                  x-kubernetes-preserve-unknown-fields: true
                   description: A server outside the mesh.
                 description: The servers.
               tls:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   enabled:
                     x-kubernetes-preserve-unknown-fields: true
                     description: Whether to use TLS.
                   version:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       min:
                         x-kubernetes-preserve-unknown-fields: true
@@ -7298,13 +7296,13 @@ spec:
                       max:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Defaults to TLS12 for clients, unless min is higher, and to TLS13 for servers.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: The versions to offer. Defaults to TLS12 and TLS13.
                   allowRenegotiation:
                     x-kubernetes-preserve-unknown-fields: true
                     description: Whether the server may renegotiate a TLS 1.2 session.
                   verification:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       mode:
                         x-kubernetes-preserve-unknown-fields: true
@@ -7316,6 +7314,7 @@ spec:
                         type: array
                         items:
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           properties:
                             type:
                               x-kubernetes-preserve-unknown-fields: true
@@ -7323,12 +7322,12 @@ spec:
                             value:
                               x-kubernetes-preserve-unknown-fields: true
                               description: The name or its prefix.
-                          x-kubernetes-preserve-unknown-fields: true
                         description: >-
                           The DNS names, IP addresses or URIs of which the certificate must have one.
                           Defaults to the endpoint's address and serverName.
                       caCert:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           secret:
                             x-kubernetes-preserve-unknown-fields: true
@@ -7344,6 +7343,7 @@ spec:
                             description: Which of secretRef and insecureInline is set.
                           secretRef:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               kind:
                                 x-kubernetes-preserve-unknown-fields: true
@@ -7351,20 +7351,19 @@ spec:
                               name:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The name of a Secret in the mesh.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: The same as secret.
                           insecureInline:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               value:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The data as text.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: The same as inlineString.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: The CAs to trust, in PEM. Defaults to those of the proxy's host.
                       clientCert:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           secret:
                             x-kubernetes-preserve-unknown-fields: true
@@ -7380,6 +7379,7 @@ spec:
                             description: Which of secretRef and insecureInline is set.
                           secretRef:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               kind:
                                 x-kubernetes-preserve-unknown-fields: true
@@ -7387,20 +7387,19 @@ spec:
                               name:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The name of a Secret in the mesh.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: The same as secret.
                           insecureInline:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               value:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The data as text.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: The same as inlineString.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: The certificate chain to present, in PEM.
                       clientKey:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           secret:
                             x-kubernetes-preserve-unknown-fields: true
@@ -7416,6 +7415,7 @@ spec:
                             description: Which of secretRef and insecureInline is set.
                           secretRef:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               kind:
                                 x-kubernetes-preserve-unknown-fields: true
@@ -7423,23 +7423,18 @@ spec:
                               name:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The name of a Secret in the mesh.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: The same as secret.
                           insecureInline:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               value:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The data as text.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: The same as inlineString.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: Its private key, in PEM.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: How the server is verified, and how the proxy authenticates to it.
-                x-kubernetes-preserve-unknown-fields: true
                 description: TLS from the proxy to the servers. Applications then use plaintext.
-            x-kubernetes-preserve-unknown-fields: true
             description: The definition of the MeshExternalService.
           labelsGeneration:
             type: integer
@@ -7493,12 +7488,14 @@ spec:
             properties:
               networking:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   address:
                     x-kubernetes-preserve-unknown-fields: true
                     description: The server's `HOST:PORT`.
                   tls:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       enabled:
                         x-kubernetes-preserve-unknown-fields: true
@@ -7514,6 +7511,7 @@ spec:
                         description: Whether to accept a certificate for any name.
                       caCert:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           secret:
                             x-kubernetes-preserve-unknown-fields: true
@@ -7529,6 +7527,7 @@ spec:
                             description: Which of secretRef and insecureInline is set.
                           secretRef:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               kind:
                                 x-kubernetes-preserve-unknown-fields: true
@@ -7536,20 +7535,19 @@ spec:
                               name:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The name of a Secret in the mesh.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: The same as secret.
                           insecureInline:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               value:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The data as text.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: The same as inlineString.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: The CAs to trust, in PEM. Defaults to those of the proxy's host.
                       clientCert:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           secret:
                             x-kubernetes-preserve-unknown-fields: true
@@ -7565,6 +7563,7 @@ spec:
                             description: Which of secretRef and insecureInline is set.
                           secretRef:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               kind:
                                 x-kubernetes-preserve-unknown-fields: true
@@ -7572,20 +7571,19 @@ spec:
                               name:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The name of a Secret in the mesh.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: The same as secret.
                           insecureInline:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               value:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The data as text.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: The same as inlineString.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: The certificate chain to present, in PEM.
                       clientKey:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           secret:
                             x-kubernetes-preserve-unknown-fields: true
@@ -7601,6 +7599,7 @@ spec:
                             description: Which of secretRef and insecureInline is set.
                           secretRef:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               kind:
                                 x-kubernetes-preserve-unknown-fields: true
@@ -7608,24 +7607,20 @@ spec:
                               name:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The name of a Secret in the mesh.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: The same as secret.
                           insecureInline:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               value:
                                 x-kubernetes-preserve-unknown-fields: true
                                 description: The data as text.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: The same as inlineString.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: Its private key, in PEM.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: TLS from the proxy to the server. Applications then use plaintext.
                   disableHostDNSEntry:
                     x-kubernetes-preserve-unknown-fields: true
                     description: Whether transparent proxies leave calls to the server's own DNS name alone.
-                x-kubernetes-preserve-unknown-fields: true
                 description: How to reach the server.
               tags:
                 x-kubernetes-preserve-unknown-fields: true
@@ -7679,26 +7674,28 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               selector:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   dataplane:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       matchLabels:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Labels that must all be present.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: >-
                       Selects Dataplanes by their labels. If it is empty, it selects all, and if it
                       is absent, none.
-                x-kubernetes-preserve-unknown-fields: true
                 description: >-
                   The proxies. Of several matching identities, the one with the most labels
                   applies, then the first by name.
               spiffeID:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   trustDomain:
                     x-kubernetes-preserve-unknown-fields: true
@@ -7708,32 +7705,35 @@ spec:
                     description: >-
                       Defaults to `/ns/{{ .Namespace }}/sa/{{ .ServiceAccount }}` for pods, and
                       otherwise to `/workload/{{ .Workload }}`.
-                x-kubernetes-preserve-unknown-fields: true
                 description: >-
                   Templates for the ID. They can use `{{ .Mesh }}`, `{{ .Zone }}`, `{{ .Workload
                   }}`, `{{ .Namespace }}`, `{{ .ServiceAccount }}` and `{{ label "key" }}`.
               provider:
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 properties:
                   type:
                     x-kubernetes-preserve-unknown-fields: true
                     description: The source of certificates.
                   bundled:
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                     properties:
                       autogenerate:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           enabled:
                             x-kubernetes-preserve-unknown-fields: true
                             description: Whether to generate the CA.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: Generates a root CA, instead of ca.
                       ca:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           certificate:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               secret:
                                 x-kubernetes-preserve-unknown-fields: true
@@ -7749,6 +7749,7 @@ spec:
                                 description: Which of secretRef and insecureInline is set.
                               secretRef:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   kind:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -7756,20 +7757,19 @@ spec:
                                   name:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The name of a Secret in the mesh.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: The same as secret.
                               insecureInline:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   value:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The data as text.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: The same as inlineString.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: The certificate in PEM.
                           privateKey:
                             type: object
+                            x-kubernetes-preserve-unknown-fields: true
                             properties:
                               secret:
                                 x-kubernetes-preserve-unknown-fields: true
@@ -7785,6 +7785,7 @@ spec:
                                 description: Which of secretRef and insecureInline is set.
                               secretRef:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   kind:
                                     x-kubernetes-preserve-unknown-fields: true
@@ -7792,19 +7793,16 @@ spec:
                                   name:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The name of a Secret in the mesh.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: The same as secret.
                               insecureInline:
                                 type: object
+                                x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   value:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: The data as text.
-                                x-kubernetes-preserve-unknown-fields: true
                                 description: The same as inlineString.
-                            x-kubernetes-preserve-unknown-fields: true
                             description: The private key in PEM. It must be in a Secret.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: Your own root CA. It cannot be changed later.
                       insecureAllowSelfSigned:
                         x-kubernetes-preserve-unknown-fields: true
@@ -7814,17 +7812,14 @@ spec:
                         description: Proxies always trust the CA, and no MeshTrust is created for it.
                       certificateParameters:
                         type: object
+                        x-kubernetes-preserve-unknown-fields: true
                         properties:
                           expiry:
                             x-kubernetes-preserve-unknown-fields: true
                             description: Their lifetime, at least 10m. Defaults to 24h.
-                        x-kubernetes-preserve-unknown-fields: true
                         description: The settings of workload certificates.
-                    x-kubernetes-preserve-unknown-fields: true
                     description: A CA that the control plane holds.
-                x-kubernetes-preserve-unknown-fields: true
                 description: The CA. Without one, the Mesh's CA issues the certificates.
-            x-kubernetes-preserve-unknown-fields: true
             description: The definition of the MeshIdentity.
           labelsGeneration:
             type: integer
@@ -7872,6 +7867,7 @@ spec:
         properties:
           spec:
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             properties:
               trustDomain:
                 x-kubernetes-preserve-unknown-fields: true
@@ -7880,21 +7876,20 @@ spec:
                 type: array
                 items:
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     type:
                       x-kubernetes-preserve-unknown-fields: true
                       description: The format.
                     pem:
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       properties:
                         value:
                           x-kubernetes-preserve-unknown-fields: true
                           description: One or more CA certificates.
-                      x-kubernetes-preserve-unknown-fields: true
                       description: The bundle.
-                  x-kubernetes-preserve-unknown-fields: true
                 description: The CAs.
-            x-kubernetes-preserve-unknown-fields: true
             description: The definition of the MeshTrust.
           labelsGeneration:
             type: integer

@@ -18,8 +18,12 @@
 {{- end }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "higuma-control-plane" }}
 {{- $installed := index .metadata.annotations "higuma.io/layout" }}
-{{- if ne $installed $layout }}
-{{- fail (printf "this release is %s and cannot become %s: uninstall it, delete its PersistentVolumeClaims and install it again" $installed $layout) }}
+{{- $isSameZone := and (not $isGlobal) (eq $installed (printf "zone %s with replicas=1" $cp.zone) (printf "zone %s with replicas=3" $cp.zone)) }}
+{{- if and (ne $installed $layout) (not $isSameZone) }}
+{{- fail (printf "this release is %s and cannot become %s: undo that change, or install another release. The volumes of this one hold its CAs, its signing keys and the resources applied with the CLI" $installed $layout) }}
+{{- end }}
+{{- if and (ne $installed $layout) (not $cp.maintenance) }}
+{{- fail (printf "this release is %s and cannot become %s while it runs: follow \"Change the number of replicas\" in docs/guides/kubernetes.md, which keeps its CAs, its signing keys and the resources applied with the CLI" $installed $layout) }}
 {{- end }}
 {{- end }}
 {{- with $cp.tls.join.cert }}

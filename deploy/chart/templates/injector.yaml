@@ -111,7 +111,7 @@ webhooks:
         expression: >-
           (has(object.spec.jobTemplate) ? object.spec.jobTemplate.spec : object.spec)
           .template.?metadata.?annotations.orValue({}).exists(name, name.contains("kuma.io/"))
-  # Prevents a mistake. If the label changes anyway, the zone evicts the pod's proxy.
+  # Prevents a mistake. If a label changes anyway, the zone evicts the pod's proxy.
   - name: pod-mesh.higuma.io
     {{- template "higuma.webhook" }}
     failurePolicy: Ignore
@@ -121,7 +121,8 @@ webhooks:
     matchConditions:
       - name: changes-injected-settings
         expression: >-
-          object.metadata.?labels[?"kuma.io/mesh"].orValue("") != oldObject.metadata.?labels[?"kuma.io/mesh"].orValue("")
+          ["kuma.io/mesh", "higuma.io/proxy"].exists(name,
+            object.metadata.?labels[?name].orValue("") != oldObject.metadata.?labels[?name].orValue(""))
           || ["kuma.io/gateway", "traffic.kuma.io/exclude-inbound-ports"].exists(name,
             object.metadata.?annotations[?name].orValue("") != oldObject.metadata.?annotations[?name].orValue(""))
   # Rejects every request that matches.

@@ -6,7 +6,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use higuma_api::progress::{self as api, SkippedResource};
 use higuma_kds::inbox::{MAX_SKIPPED, MAX_UNLISTED_OWNERS, Skipped, UnlistedSkips};
-use higuma_kubernetes::{OversizedNamespace, RejectedObject};
+use higuma_kubernetes::{NamespaceWarning, RejectedObject};
 use higuma_model::{Key, Owner, Role, Snapshot, fair_order};
 use higuma_xds::{Impact, Problem};
 
@@ -87,11 +87,8 @@ pub(super) fn describe_objects(role: &Role, objects: Vec<RejectedObject>) -> Vec
 }
 
 /// Describes the namespaces that do not fit into the mesh.
-pub(super) fn describe_namespaces(
-    role: &Role,
-    namespaces: Vec<OversizedNamespace>,
-) -> Vec<Skipped> {
-    let describe = |OversizedNamespace { name, reason }| Skipped {
+pub(super) fn describe_namespaces(role: &Role, namespaces: Vec<NamespaceWarning>) -> Vec<Skipped> {
+    let describe = |NamespaceWarning { name, reason }| Skipped {
         r#type: SkippedResource::NAMESPACE.to_owned(),
         name: name.to_string(),
         zone: owning_zone(role).to_owned(),

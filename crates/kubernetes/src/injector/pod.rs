@@ -479,6 +479,17 @@ pub(super) fn check_mesh_label(pod: &Value) -> Result<()> {
     Ok(())
 }
 
+/// Rejects a change of the label by which the zone knows a pod's sidecar. Without it, the pod is ready but unreachable.
+pub(super) fn check_proxy_label(old: &Value, new: &Value) -> Result<()> {
+    let label = |pod: &Value| pod["metadata"]["labels"][PROXY_LABEL].clone();
+    ensure!(
+        label(old) != "sidecar" || label(new) == "sidecar",
+        "a running pod must keep the label {PROXY_LABEL}: to take it out of the mesh, disable its \
+         injection and replace the pod"
+    );
+    Ok(())
+}
+
 /// Rejects a change that callers would follow, although the pod keeps its rules.
 pub(super) fn check_inbound_annotations(old: &Value, new: &Value) -> Result<()> {
     for name in [GATEWAY, EXCLUDE_INBOUND_PORTS] {

@@ -143,3 +143,29 @@ fn namespace_with_injection_is_oversized_beyond_its_quota() {
     let reason = &oversized("enabled", 101, &[pod()])[0].reason;
     assert!(reason.contains("--quota namespace/shop.services=LIMIT"), "{reason}");
 }
+
+#[test]
+fn warns_about_pods_that_missed_their_injection() {
+    let placement = Placement::new(Role::Standalone("east".into()), "system".to_owned(), &[]);
+    let warnings = |injection: &str, pod: &Value| {
+        let labels = json!({"kuma.io/sidecar-injection": injection});
+        let namespaces = table(&[json!({"metadata": {"name": "shop", "labels": labels}})]);
+        let cluster = Cluster { namespaces, pods: table(std::slice::from_ref(pod)), ..cluster() };
+        cluster.namespaces_with_uninjected_pods(&placement)
+    };
+
+    let plain = json!({"metadata": {"namespace": "shop", "name": "worker", "uid": "pod-2"}});
+    let reason = &warnings("enabled", &plain)[0].reason;
+    assert!(reason.contains("such as worker have no sidecar"), "{reason}");
+    assert_eq!(warnings("disabled", &plain), []);
+
+    let mut opted_out = plain.clone();
+    opted_out["metadata"]["labels"] = json!({"kuma.io/sidecar-injection": "disabled"});
+    let mut on_host = plain.clone();
+    on_host["spec"] = json!({"hostNetwork": true});
+    let mut terminating = plain.clone();
+    terminating["metadata"]["deletionTimestamp"] = json!("2027-01-01T00:00:00Z");
+    for pod in [pod(), opted_out, on_host, terminating] {
+        assert_eq!(warnings("enabled", &pod), [], "{pod}");
+    }
+}

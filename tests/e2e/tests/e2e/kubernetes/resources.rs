@@ -79,6 +79,12 @@ pub(super) async fn check_validation(cluster: &Cluster) -> Result<()> {
     let upgrade = "helm upgrade higuma deploy/chart -n kuma-system --reuse-values";
     let resize = format!("{upgrade} --set controlPlane.replicas=3,podSecurity.sharedNodes=true");
     cluster.sh(&resize).exits(1).await?.assert_stderr("cannot become zone default with replicas=3");
+    let rename = format!("{resize},controlPlane.maintenance=true,controlPlane.zone=other");
+    cluster.sh(&rename).exits(1).await?.assert_stderr("undo that change");
+    // As after an upgrade of the CRDs. A later release applies them on the server, and must find no conflict.
+    let reapply = "higuma install crds | kubectl apply -f - && \
+        kubectl apply --server-side --field-manager helm -f deploy/chart/crds";
+    cluster.run(reapply).await?;
     let mut orphan = timeout("orphan", "1s");
     orphan["metadata"]["labels"] = json!({"kuma.io/mesh": "absent"});
     cluster.sh("kubectl apply -f -").stdin(&orphan.to_string()).ok().await?;

@@ -93,7 +93,12 @@ async fn check_pod_that_leaves_and_returns(cluster: &Cluster) -> Result<()> {
     let connect = format!("bash -c 'exec 3<>/dev/tcp/{}/8080'", address.trim());
     cluster.on_node(&connect).await?;
 
-    cluster.run(&format!("{label}-")).await?;
+    cluster.sh(&format!("{label}-")).exits(1).await?.assert_stderr("must keep the label");
+
+    // The webhook is not called for the status, which can change labels too.
+    let unlabel = r#"kubectl -n shop patch $(kubectl -n shop get pods -l app=api -o name) \
+        --subresource status --type merge -p '{"metadata": {"labels": {"higuma.io/proxy": null}}}'"#;
+    cluster.run(unlabel).await?;
     let is_refused = format!("{connect} 2>&1 | grep refused");
     eventually("the pod refuses connections", || cluster.on_node(&is_refused)).await?;
 

@@ -55,7 +55,8 @@ async fn single_replica_is_monitored_and_restored() -> Result<()> {
         install(cluster, 1).await?;
         check_metrics_discovery(cluster).await?;
         run_backup_jobs(cluster).await?;
-        check_restore(cluster).await
+        check_restore(cluster, "new", 1).await?;
+        check_restore(cluster, "newer", 3).await
     })
     .await
 }
@@ -73,7 +74,8 @@ async fn three_replicas_are_restored() -> Result<()> {
         cluster.run(&format!("{secrets} | {CLI} apply --each -f -")).await?;
 
         cluster.run(&format!("{CLI} backup higuma.backup")).await?;
-        check_restore(cluster).await
+        check_restore(cluster, "new", 3).await?;
+        check_restore(cluster, "newer", 1).await
     })
     .await
 }
@@ -148,8 +150,8 @@ async fn run_backup_jobs(cluster: &Cluster) -> Result<()> {
     cluster.run(&format!("{exec} cat /backups/{file} >higuma.backup")).await.map(drop)
 }
 
-/// Follows the guide under load.
-async fn check_restore(cluster: &Cluster) -> Result<()> {
+/// Follows the guide under load, into a zone with this many `replicas`. Then starts the pod `client`.
+async fn check_restore(cluster: &Cluster, client: &str, replicas: u8) -> Result<()> {
     let address =
         cluster.run("kubectl -n shop get service api -o jsonpath={.spec.clusterIP}").await?;
     let web = Network::from_pid(cluster.pid("demo-app.*web-pod").await?)?;
@@ -166,18 +168,20 @@ async fn check_restore(cluster: &Cluster) -> Result<()> {
     let steps = blocks
         .find(|block| block.contains("maintenance=true"))
         .context("the guide has no restore")?;
-    for step in steps.lines() {
+    let resize = format!("maintenance=true --set controlPlane.replicas={replicas}");
+    for step in steps.replace("maintenance=true", &resize).lines() {
         cluster.run(step).await?;
     }
+    let ready = format!("{KUBECTL} get statefulset -o jsonpath={{..readyReplicas}}");
+    assert_eq!(cluster.run(&ready).await?.trim(), replicas.to_string());
 
     let meshes = cluster.wait_for(&format!("{CLI} get meshes"), "default").await?;
     assert_omits(&meshes, "later");
     assert_eq!(cluster.run(&get_ca).await?, ca);
 
-    cluster.deploy("shop", &cluster.pod("new"), &[]).await?;
-    cluster
-        .wait_for("kubectl -n shop exec deployment/new -c app -- wget -qO- api", "api-pod")
-        .await?;
+    cluster.deploy("shop", &cluster.pod(client), &[]).await?;
+    let call = format!("kubectl -n shop exec deployment/{client} -c app -- wget -qO- api");
+    cluster.wait_for(&call, "api-pod").await?;
     cluster.wait_for(&format!("{CLI} check"), "").await?;
 
     load.wait_for("web", "api-pod", 50).await?;
