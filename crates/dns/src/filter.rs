@@ -25,7 +25,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::codec::LengthDelimitedCodec;
 
-use crate::{reply, tcp};
+use crate::{HostResolver, reply, tcp};
 
 /// Each lookup blocks a thread, for seconds while a name server is down. One domain must not hold up the
 /// rest of its mesh, and one mesh must not hold up the others at an egress.
@@ -42,7 +42,7 @@ const MAX_QUICK_ANSWERS: usize = 16_384;
 /// once a lookup has taken this long, and Envoy repeats them.
 const MAX_WARMING: Duration = Duration::from_secs(3);
 /// A lookup that fails is shared for at least this long, so that those retries do not flood the name server.
-const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Envoy has retried a query by then.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 /// Envoy uses one, and only while it has queries.
@@ -370,12 +370,13 @@ impl FilteringResolver {
     async fn lookup(&self, host: &str, mesh: &str) -> io::Result<Vec<IpAddr>> {
         let _slots = self.slots(host, mesh).await?;
         let (sender, receiver) = oneshot::channel();
-        let host = host.to_owned();
+        let name = host.to_owned();
         std::thread::Builder::new().name("resolver".to_owned()).spawn(move || {
-            drop(sender.send(resolve(&host)));
+            drop(sender.send(resolve(&name)));
         })?;
 
-        let mut ips = receiver.await.map_err(io::Error::other)??;
+        let ips = receiver.await.map_err(io::Error::other)??;
+        let mut ips = bypass_cached_vip(host, ips, &HostResolver::System).await?;
         ips.sort_unstable();
         ips.dedup();
         let families = ips.chunk_by(|a, b| a.is_ipv4() == b.is_ipv4());
@@ -397,6 +398,22 @@ fn resolve(host: &str) -> io::Result<Vec<IpAddr>> {
         ips.retain(IpAddr::is_ipv6);
     }
     Ok(ips)
+}
+
+/// Asks the name servers directly if the C library has returned a VIP for an outside name. A caching daemon such as nscd
+/// makes the lookups of all processes, and its queries are redirected like those of an application.
+async fn bypass_cached_vip(
+    host: &str,
+    ips: Vec<IpAddr>,
+    name_servers: &HostResolver,
+) -> io::Result<Vec<IpAddr>> {
+    let has_vip = ips.iter().any(|ip| vip::is_in_range(*ip));
+    if !has_vip || vip::is_mesh_name(host) || host.parse::<IpAddr>().is_ok() {
+        return Ok(ips);
+    }
+
+    let addresses = name_servers.lookup(host).await.map_err(io::Error::other)?;
+    Ok(addresses.ips)
 }
 
 /// Connecting a UDP socket looks up a route, and sends nothing.
@@ -577,6 +594,33 @@ mod tests {
             tokio::task::yield_now().await;
         }
         assert_eq!(resolver.answer(NAME).await, Ok(vec![NAME.parse().unwrap()]));
+    }
+
+    #[tokio::test]
+    async fn asks_the_name_servers_only_instead_of_a_cached_vip() {
+        let real = IpAddr::from([192, 0, 2, 9]);
+        let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let name_servers = HostResolver::Servers(vec![socket.local_addr().unwrap()]);
+        let mut server = JoinSet::new();
+        server.spawn(async move {
+            let mut buffer = [0; MAX_QUERY_BYTES];
+            while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
+                let mut message = Message::from_vec(&buffer[..length]).unwrap();
+                message.metadata = Metadata::response_from_request(&message.metadata);
+                let name = message.queries[0].name().clone();
+                message.answers.push(Record::from_rdata(name, TTL_S, RData::from(real)));
+                socket.send_to(&message.to_vec().unwrap(), client).await.unwrap();
+            }
+        });
+
+        let vip = IpAddr::from([240, 0, 0, 7]);
+        let other = IpAddr::from([192, 0, 2, 1]);
+        for (host, cached, expected) in
+            [("pay.test", vip, real), ("pay.test", other, other), ("api.mesh", vip, vip)]
+        {
+            let ips = bypass_cached_vip(host, vec![cached], &name_servers).await.unwrap();
+            assert_eq!(ips, [expected], "{host} at {cached}");
+        }
     }
 
     #[tokio::test]

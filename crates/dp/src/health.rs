@@ -152,6 +152,8 @@ async fn monitor(
         let conflict = find_conflict(&target, &tracker, result).await;
         if let Some(conflict) = conflict {
             result = ProbeResult::Down;
+            // Otherwise the conflict would outlast a server that cannot be seen.
+            prober.unobservable = None;
             if logged_conflict != Some(conflict) {
                 let Target { service, port, .. } = &target;
                 tracing::error!(service, "inbound {port} receives no traffic, because {conflict}");

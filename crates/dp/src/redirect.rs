@@ -140,6 +140,17 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         );
     }
 
+    let servers = dns::configured_resolver().servers;
+    let local_servers = servers.iter().filter(|server| is_own_address(server.ip()));
+    if rules.dns == DnsCapture::Local && local_servers.count() > 1 && args.exclude_users.is_empty()
+    {
+        notes.push(
+            "warning: /etc/resolv.conf lists several resolvers on this host. If one forwards to \
+             another, list its user in --exclude-users, or its queries will loop and time out"
+                .to_owned(),
+        );
+    }
+
     let mut script = if args.standby { rules.standby_script() } else { rules.script() };
     for server in dns::resolver().servers {
         script += &rules::add_resolver(server.ip());
@@ -254,8 +265,10 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     }
     install_optional(&rules, |script| host::nft(&["-f", "-"], script));
     if !args.no_persist && has_unit() {
-        persist(&args.environment(&rules))
-            .context("the rules are installed only until a reboot")?;
+        let previous = std::fs::read_to_string(UNIT_ENVIRONMENT).unwrap_or_default();
+        let environment = args.environment(&rules);
+        persist(&environment).context("the rules are installed only until a reboot")?;
+        notes.extend(replaced_settings(&previous, &environment));
         notes.push(format!("{UNIT} restores the rules at boot."));
     } else if !args.no_persist {
         notes.push("The rules last until this host or container restarts.".to_owned());
@@ -305,12 +318,13 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
     }
     host::check_privileges()?;
     let existed = host::nft(&["list", "tables"], "")?.lines().any(|t| t == "table inet higuma");
-    let ending = if existed { end_redirection(args)? } else { Ending::default() };
+    let ending = if existed {
+        end_redirection(args)?
+    } else {
+        disable_unit()?;
+        Ending::default()
+    };
 
-    if Path::new(UNIT_ENVIRONMENT).exists() && has_unit() {
-        host::run("systemctl", &["disable", UNIT], "")?;
-        std::fs::remove_file(UNIT_ENVIRONMENT).context(UNIT_ENVIRONMENT)?;
-    }
     host::nft(&["-f", "-"], rules::DELETE)?;
     match route(Change::Remove, RouteType::Unicast) {
         Err(Errno::SRCH) => {}
@@ -350,6 +364,8 @@ fn end_redirection(args: &UninstallArgs) -> Result<Ending> {
         left.context("the proxy is still in the mesh, so nothing was changed: stop it")?;
         is_stranded = Stage::Stranded.is_announced(uid)?;
     }
+    // Traffic works from here on, so nobody would notice an interruption until a boot restored the rules.
+    disable_unit()?;
     host::nft(&["-f", "-"], &rules::stop_redirecting())?;
 
     let mut notes = vec!["Applications now accept connections without mTLS.".to_owned()];
@@ -376,6 +392,31 @@ fn has_unit() -> bool {
     Path::new("/run/systemd/system").exists()
         && namespace("self") == namespace("1")
         && matches!(host::run("systemctl", &["cat", UNIT], ""), Ok(Some(_)))
+}
+
+/// Undoes [`persist`].
+fn disable_unit() -> Result<()> {
+    if Path::new(UNIT_ENVIRONMENT).exists() && has_unit() {
+        host::run("systemctl", &["disable", UNIT], "")?;
+        std::fs::remove_file(UNIT_ENVIRONMENT).context(UNIT_ENVIRONMENT)?;
+    }
+    Ok(())
+}
+
+/// Returns a warning if the `previous` environment of the unit has settings that the `current` one lacks.
+fn replaced_settings(previous: &str, current: &str) -> Option<String> {
+    let is_replaced = |setting: &&str| !current.lines().any(|line| line == *setting);
+    let settings = previous.lines().filter(|line| line.starts_with("HIGUMA_"));
+    let replaced = Vec::from_iter(settings.filter(is_replaced));
+    if replaced.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "warning: this replaced the previous settings {}. To keep them, repeat this command with \
+         their flags",
+        replaced.join(" ")
+    ))
 }
 
 fn persist(environment: &str) -> Result<()> {
@@ -495,5 +536,21 @@ async fn check_exempt(port: u16) -> Result<()> {
              user {uid}: run `higuma install transparent-proxy --proxy-user USER`, and this proxy \
              as that user. The firewall must accept loopback traffic, also from 240.0.0.0/4"
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warns_about_settings_that_an_installation_replaces() {
+        let plain = "HIGUMA_PROXY_USER=higuma\n";
+        let excluding = "HIGUMA_PROXY_USER=higuma\nHIGUMA_EXCLUDE_USERS=backup\n";
+        assert_eq!(replaced_settings("", plain), None);
+        assert_eq!(replaced_settings(plain, excluding), None);
+
+        let warning = replaced_settings(excluding, plain).unwrap();
+        assert!(warning.contains("settings HIGUMA_EXCLUDE_USERS=backup."), "{warning}");
     }
 }

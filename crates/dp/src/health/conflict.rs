@@ -10,35 +10,45 @@ use super::listening::listener_owner;
 use super::target::Target;
 use crate::ports::is_claimed_by;
 
-/// A listening socket, and the ID of its user.
+/// An address with a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct OwnedSocket {
+struct Server {
     address: SocketAddr,
-    uid: u32,
+    /// `None` if its socket cannot be seen, which a user can arrange by binding it to a device or by closing it.
+    uid: Option<u32>,
 }
 
-impl OwnedSocket {
-    fn find(address: SocketAddr) -> Option<Self> {
-        let uid = listener_owner(address)?;
-        Some(Self { address, uid })
+impl Server {
+    fn at(address: SocketAddr) -> Self {
+        Self { address, uid: listener_owner(address) }
+    }
+}
+
+impl fmt::Display for Server {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.uid {
+            Some(uid) => write!(formatter, "{} (UID {uid})", self.address),
+            None => write!(formatter, "{} (unknown user)", self.address),
+        }
     }
 }
 
 /// Two sockets of different users, either of which could be the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Conflict {
-    found: OwnedSocket,
-    other: OwnedSocket,
+    found: Server,
+    other: Server,
 }
 
 impl Conflict {
     /// Looks for another user's socket on the addresses of `target`, after an application was found on `address`.
     pub(super) async fn find(target: &Target, address: SocketAddr) -> Option<Self> {
-        let found = OwnedSocket::find(address)?;
+        let found = Server::at(address);
         let candidates = std::iter::once(&target.application).chain(&target.fallbacks);
-        for candidate in candidates {
-            let Some(other) = OwnedSocket::find(*candidate) else { continue };
-            if other.uid != found.uid && !is_claimed_by(other.address, other.uid).await {
+        for candidate in candidates.filter(|candidate| **candidate != address) {
+            let other = Server::at(*candidate);
+            let Some(uid) = other.uid else { continue };
+            if other.uid != found.uid && !is_claimed_by(other.address, uid).await {
                 return Some(Self { found, other });
             }
         }
@@ -51,9 +61,8 @@ impl fmt::Display for Conflict {
         let Self { found, other } = self;
         write!(
             formatter,
-            "different users listen on {} (UID {}) and {} (UID {}); set serviceAddress or \
-             --service-address to the address of the application",
-            found.address, found.uid, other.address, other.uid
+            "different users listen on {found} and {other}; set serviceAddress or \
+             --service-address to the address of the application"
         )
     }
 }

@@ -74,6 +74,7 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
     }
     let host = pb::VirtualHost {
         name: plan.host.to_string(),
+        routes: Vec::from_iter(plan.forwards_to_proxies.then(reject_invalid_host)),
         domains: vec!["*".to_owned()],
         retry_policy: take_common_retries(&mut routes),
         ..Default::default()
@@ -99,6 +100,24 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
     });
     [host.encode_to_vec(), health_checks, routes.collect(), map_field(HOST_FILTERS, &filters)]
         .concat()
+}
+
+/// Rejects a host that is empty or names a user. The next proxy would reset the stream, which counts as a failure of
+/// its instance, so a client could have all of them ejected.
+fn reject_invalid_host() -> pb::Route {
+    const BAD_REQUEST: u32 = 400;
+
+    let is_invalid = HeaderMatch::new(":authority", ValueMatch::Regex("|.*@.*".to_owned()));
+    let response = pb::DirectResponseAction { status: BAD_REQUEST, ..Default::default() };
+    pb::Route {
+        r#match: Some(pb::RouteMatch {
+            path_specifier: Some(pb::route_match::PathSpecifier::Prefix("/".to_owned())),
+            headers: vec![header_matcher(&is_invalid)],
+            ..Default::default()
+        }),
+        action: Some(pb::route::Action::DirectResponse(response)),
+        ..Default::default()
+    }
 }
 
 /// Encodes copies of the default route for health checks. They have no faults, and their own token buckets, so that

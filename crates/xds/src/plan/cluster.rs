@@ -166,7 +166,7 @@ impl HttpPool {
         self.version != HttpVersion::Http1
     }
 
-    /// Lets a load balancer of connections choose again for each client, as it would without a proxy.
+    /// Gives each client its own connections, as it would have without a proxy.
     fn separate_clients(&mut self) {
         self.is_per_client = true;
         self.idle = match self.idle {
@@ -316,6 +316,7 @@ impl ClusterPlan {
 
         let Some(http) = &mut self.http else { return };
         http.version = facts.protocol.and_then(HttpVersion::of).unwrap_or(HttpVersion::Http1);
+        // A load balancer of connections must choose again for each client.
         if facts.unmeshed.iter().any(|address| address.is_endpoint) {
             http.separate_clients();
         }
@@ -364,9 +365,15 @@ impl ClusterPlan {
         settings: &ClusterSettings,
     ) -> Self {
         let name = names::application(address.0, address.1, protocol).into();
+        let mut http = HttpVersion::of(protocol).map(|version| HttpPool::new(version, settings));
+        // A server may answer one bad request by closing its connection, which ends all other streams.
+        if let Some(pool) = http.as_mut().filter(|pool| pool.accepts_http2()) {
+            pool.separate_clients();
+        }
+
         Self {
             stat_name: format!("localhost_{}", address.1),
-            http: HttpVersion::of(protocol).map(|version| HttpPool::new(version, settings)),
+            http,
             ..Self::new(&name, Discovery::Static(address), settings)
         }
     }

@@ -701,6 +701,7 @@ impl Egress<'_> {
             rewrites_host: true,
             availability: Availability::Ready,
             serves_grpc: protocol != Protocol::Http,
+            forwards_to_proxies: false,
             add_to_requests: None,
             remove_from_requests: PRIVATE_HEADERS,
             remove_from_responses: &[UNDELIVERED_HEADER],

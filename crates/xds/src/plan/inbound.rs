@@ -203,6 +203,7 @@ impl Sidecar<'_> {
                 rewrites_host: false,
                 availability: self.availability(inbound.address),
                 serves_grpc: protocol != Protocol::Http,
+                forwards_to_proxies: false,
                 add_to_requests: None,
                 authorization: mtls.clone(),
                 remove_from_requests: PROXY_REQUEST_HEADERS,

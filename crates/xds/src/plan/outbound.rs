@@ -643,6 +643,7 @@ impl Sidecar<'_> {
                 .filter(|_| !external.is_direct())
                 .map(|tags| HeaderUpdate::new(TAGS_HEADER, tags, false)),
             rewrites_host: external.is_direct(),
+            forwards_to_proxies: !external.is_direct(),
             remove_from_requests: if external.is_direct() {
                 PRIVATE_HEADERS
             } else {

@@ -343,6 +343,8 @@ pub(crate) struct RouteTable {
     pub(crate) availability: Availability,
     /// Whether its servers speak HTTP/2, and so can have gRPC health checks.
     pub(crate) serves_grpc: bool,
+    /// Whether it sends requests to other proxies, which reset those with a host that HTTP/2 does not allow.
+    pub(crate) forwards_to_proxies: bool,
     /// Headers that only proxies exchange.
     pub(crate) add_to_requests: Option<HeaderUpdate>,
     pub(crate) remove_from_requests: &'static [&'static str],

@@ -1326,6 +1326,15 @@ routes:
       - "*"
       name: Api
       routes:
+      - directResponse:
+          status: 400
+        match:
+          headers:
+          - name: ":authority"
+            stringMatch:
+              safeRegex:
+                regex: "|.*@.*"
+          prefix: /
       - match:
           headers:
           - name: ":method"
@@ -1396,6 +1405,15 @@ routes:
       - "*"
       name: api
       routes:
+      - directResponse:
+          status: 400
+        match:
+          headers:
+          - name: ":authority"
+            stringMatch:
+              safeRegex:
+                regex: "|.*@.*"
+          prefix: /
       - match:
           headers:
           - name: ":method"
@@ -1466,6 +1484,15 @@ routes:
       - "*"
       name: api
       routes:
+      - directResponse:
+          status: 400
+        match:
+          headers:
+          - name: ":authority"
+            stringMatch:
+              safeRegex:
+                regex: "|.*@.*"
+          prefix: /
       - match:
           headers:
           - name: ":method"
@@ -1536,6 +1563,15 @@ routes:
       - "*"
       name: far
       routes:
+      - directResponse:
+          status: 400
+        match:
+          headers:
+          - name: ":authority"
+            stringMatch:
+              safeRegex:
+                regex: "|.*@.*"
+          prefix: /
       - match:
           headers:
           - name: ":method"
@@ -1606,6 +1642,15 @@ routes:
       - "*"
       name: web
       routes:
+      - directResponse:
+          status: 400
+        match:
+          headers:
+          - name: ":authority"
+            stringMatch:
+              safeRegex:
+                regex: "|.*@.*"
+          prefix: /
       - match:
           headers:
           - name: ":method"

@@ -978,6 +978,15 @@ routes:
       - "*"
       name: api
       routes:
+      - directResponse:
+          status: 400
+        match:
+          headers:
+          - name: ":authority"
+            stringMatch:
+              safeRegex:
+                regex: "|.*@.*"
+          prefix: /
       - match:
           headers:
           - name: ":method"
@@ -1048,6 +1057,15 @@ routes:
       - "*"
       name: api
       routes:
+      - directResponse:
+          status: 400
+        match:
+          headers:
+          - name: ":authority"
+            stringMatch:
+              safeRegex:
+                regex: "|.*@.*"
+          prefix: /
       - match:
           headers:
           - name: ":method"

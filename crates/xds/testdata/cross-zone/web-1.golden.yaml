@@ -976,6 +976,15 @@ routes:
       - "*"
       name: api
       routes:
+      - directResponse:
+          status: 400
+        match:
+          headers:
+          - name: ":authority"
+            stringMatch:
+              safeRegex:
+                regex: "|.*@.*"
+          prefix: /
       - match:
           headers:
           - name: ":method"
@@ -1046,6 +1055,15 @@ routes:
       - "*"
       name: api
       routes:
+      - directResponse:
+          status: 400
+        match:
+          headers:
+          - name: ":authority"
+            stringMatch:
+              safeRegex:
+                regex: "|.*@.*"
+          prefix: /
       - match:
           headers:
           - name: ":method"

@@ -221,6 +221,15 @@ routes:
       - "*"
       name: api
       routes:
+      - directResponse:
+          status: 400
+        match:
+          headers:
+          - name: ":authority"
+            stringMatch:
+              safeRegex:
+                regex: "|.*@.*"
+          prefix: /
       - match:
           headers:
           - name: ":method"

@@ -536,6 +536,15 @@ routes:
       name: api
       routes:
       - directResponse:
+          status: 400
+        match:
+          headers:
+          - name: ":authority"
+            stringMatch:
+              safeRegex:
+                regex: "|.*@.*"
+          prefix: /
+      - directResponse:
           body:
             inlineString: |
               dot segments are not allowed in the path: a route depends on it

@@ -693,6 +693,15 @@ routes:
       - "*"
       name: api
       routes:
+      - directResponse:
+          status: 400
+        match:
+          headers:
+          - name: ":authority"
+            stringMatch:
+              safeRegex:
+                regex: "|.*@.*"
+          prefix: /
       - match:
           headers:
           - name: ":method"
@@ -776,6 +785,15 @@ routes:
       - "*"
       name: rpc
       routes:
+      - directResponse:
+          status: 400
+        match:
+          headers:
+          - name: ":authority"
+            stringMatch:
+              safeRegex:
+                regex: "|.*@.*"
+          prefix: /
       - match:
           prefix: /
         requestBodyBufferLimit: "4194304"

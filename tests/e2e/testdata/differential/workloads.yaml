@@ -412,6 +412,7 @@
     description: >-
       The requests of all callers share the connections to an HTTP port. **With NTLM or Negotiate, which authenticate a connection, a caller
       can act as another.** A server that handles one connection at a time hangs, and a POST fails if the server closes its connection just then.
+      With HTTP/2, only the clients of one proxy share a connection, and all their requests fail if one makes the server close it.
     output: shared
     remedy: Declare the port's protocol as `tcp`.
     remedied: count_connections raw.$DOMAIN:8081

@@ -324,6 +324,19 @@ async fn another_user_does_not_get_the_calls_of_a_running_application() -> Resul
     other.kill().await?;
     wait_eq("the server", Some(APPLICATION), &server).await?;
 
+    // The kernel's socket table does not match a socket that is bound to a device.
+    let hide = "import signal, socket, sys\n\
+        server = socket.socket()\n\
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)\n\
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b'eth0')\n\
+        server.bind((sys.argv[1], 7000))\n\
+        server.listen()\n\
+        signal.pause()";
+    let mut hidden = run_as(&lab, OTHER, &["-c", hide, &host])?;
+    wait_for_conflicts(3).await?;
+    hidden.kill().await?;
+    wait_eq("the server", Some(APPLICATION), &server).await?;
+
     // The application moves to the host's address, and the other user takes loopback.
     application.kill().await?;
     let _application = listen_as(&lab, APPLICATION, &host)?;
@@ -343,6 +356,6 @@ async fn another_user_does_not_get_the_calls_of_a_running_application() -> Resul
     let _claim = run_as(&lab, OTHER, &["-c", forge, &host])?;
     wait_eq("the server", None, &server).await?;
     lab.restart("api-dp").await?;
-    wait_for_conflicts(3).await?;
+    wait_for_conflicts(4).await?;
     lab.finish()
 }

@@ -1,6 +1,6 @@
 //! Load balancing, authorization and retries apply per request, not per connection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use bytes::Bytes;
@@ -165,4 +165,57 @@ async fn denied_caller_cannot_reach_application() {
             assert_eq!(&received[..read], expected, "{location:?}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn host_that_http2_forbids_is_rejected_by_the_callers_proxy() {
+    let mut mesh = Mesh::start(&[service("http")]).await;
+    mesh.permit(true).await;
+    let route = mesh.route(0, Location::OneZone);
+    let mut applications = JoinSet::new();
+    for address in &route.applications {
+        applications.spawn(serve(TcpListener::bind(address).await.unwrap(), "one"));
+    }
+
+    for (host, status) in [("user@api", 400), ("", 400), ("api", 200), ("[::1]:80", 200)] {
+        let mut stream = TcpStream::connect(route.outbound).await.unwrap();
+        let request = format!("GET / HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{host}: {response}");
+    }
+}
+
+/// The caller's proxy replaces its connection to another zone regularly, so it stands for several callers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn callers_do_not_share_a_connection_to_an_http2_application() {
+    let mut mesh = Mesh::start(&[Service { instances: 1, ..service("http2") }]).await;
+    mesh.permit(true).await;
+    let address = mesh.route(0, Location::TwoZones).applications[0];
+    let listener = TcpListener::bind(address).await.unwrap();
+    let mut application = JoinSet::new();
+    application.spawn(async move {
+        let mut connections = JoinSet::new();
+        while let Ok((stream, peer)) = listener.accept().await {
+            stream.set_nodelay(true).unwrap();
+            let handler = service::service_fn(move |_: Request<Incoming>| async move {
+                Ok::<_, Infallible>(Response::new(Full::<Bytes>::from(peer.to_string())))
+            });
+            connections.spawn(async move {
+                let server = auto::Builder::new(TokioExecutor::new());
+                drop(server.serve_connection(TokioIo::new(stream), handler).await);
+            });
+        }
+    });
+
+    let mut caller = Caller::connect(&mesh, 0, Location::TwoZones, "http2").await;
+    let mut peers = BTreeSet::new();
+    for _ in 0..REQUESTS {
+        let (status, _, peer) = caller.call().await;
+        assert_eq!(status, 200, "{peer}");
+        peers.insert(peer);
+    }
+    assert!(peers.len() >= REQUESTS / REQUESTS_PER_CONNECTION, "{peers:?}");
 }
