@@ -375,8 +375,12 @@ impl FilteringResolver {
             drop(sender.send(resolve(&name)));
         })?;
 
-        let ips = receiver.await.map_err(io::Error::other)??;
-        let mut ips = bypass_cached_vip(host, ips, &HostResolver::System).await?;
+        let mut ips = receiver.await.map_err(io::Error::other)??;
+        if is_cached_vip(host, &ips) {
+            let name_servers = HostResolver::each_system_server().map_err(io::Error::other)?;
+            ips = ask_in_order(host, &name_servers).await?;
+        }
+
         ips.sort_unstable();
         ips.dedup();
         let families = ips.chunk_by(|a, b| a.is_ipv4() == b.is_ipv4());
@@ -400,20 +404,23 @@ fn resolve(host: &str) -> io::Result<Vec<IpAddr>> {
     Ok(ips)
 }
 
-/// Asks the name servers directly if the C library has returned a VIP for an outside name. A caching daemon such as nscd
-/// makes the lookups of all processes, and its queries are redirected like those of an application.
-async fn bypass_cached_vip(
-    host: &str,
-    ips: Vec<IpAddr>,
-    name_servers: &HostResolver,
-) -> io::Result<Vec<IpAddr>> {
+/// Returns whether the C library has answered with a VIP for an outside name. A caching daemon such as nscd makes the
+/// lookups of all processes, and its queries are redirected like those of an application.
+fn is_cached_vip(host: &str, ips: &[IpAddr]) -> bool {
     let has_vip = ips.iter().any(|ip| vip::is_in_range(*ip));
-    if !has_vip || vip::is_mesh_name(host) || host.parse::<IpAddr>().is_ok() {
-        return Ok(ips);
-    }
+    has_vip && !vip::is_mesh_name(host) && host.parse::<IpAddr>().is_err()
+}
 
-    let addresses = name_servers.lookup(host).await.map_err(io::Error::other)?;
-    Ok(addresses.ips)
+/// Returns the answer of the first name server that has one, as the C library would.
+async fn ask_in_order(host: &str, name_servers: &[HostResolver]) -> io::Result<Vec<IpAddr>> {
+    const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
+
+    for server in name_servers {
+        if let Ok(Ok(addresses)) = timeout(SERVER_TIMEOUT, server.lookup(host)).await {
+            return Ok(addresses.ips);
+        }
+    }
+    Err(io::Error::other("no name server has answered"))
 }
 
 /// Connecting a UDP socket looks up a route, and sends nothing.
@@ -596,31 +603,43 @@ mod tests {
         assert_eq!(resolver.answer(NAME).await, Ok(vec![NAME.parse().unwrap()]));
     }
 
-    #[tokio::test]
-    async fn asks_the_name_servers_only_instead_of_a_cached_vip() {
-        let real = IpAddr::from([192, 0, 2, 9]);
-        let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let name_servers = HostResolver::Servers(vec![socket.local_addr().unwrap()]);
-        let mut server = JoinSet::new();
-        server.spawn(async move {
-            let mut buffer = [0; MAX_QUERY_BYTES];
-            while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
-                let mut message = Message::from_vec(&buffer[..length]).unwrap();
-                message.metadata = Metadata::response_from_request(&message.metadata);
-                let name = message.queries[0].name().clone();
-                message.answers.push(Record::from_rdata(name, TTL_S, RData::from(real)));
-                socket.send_to(&message.to_vec().unwrap(), client).await.unwrap();
-            }
-        });
+    #[test]
+    fn only_an_outside_name_has_a_cached_vip() {
+        let vip = [IpAddr::from([240, 0, 0, 7])];
+        assert!(is_cached_vip("pay.test", &vip));
+        assert!(!is_cached_vip("pay.test", &[IpAddr::from([192, 0, 2, 1])]));
+        assert!(!is_cached_vip("api.mesh", &vip));
+        assert!(!is_cached_vip("240.0.0.7", &vip));
+    }
 
-        let vip = IpAddr::from([240, 0, 0, 7]);
-        let other = IpAddr::from([192, 0, 2, 1]);
-        for (host, cached, expected) in
-            [("pay.test", vip, real), ("pay.test", other, other), ("api.mesh", vip, vip)]
-        {
-            let ips = bypass_cached_vip(host, vec![cached], &name_servers).await.unwrap();
-            assert_eq!(ips, [expected], "{host} at {cached}");
+    /// Answers every query with `ip`, or with a failure.
+    async fn name_server(socket: tokio::net::UdpSocket, ip: Option<IpAddr>) {
+        let mut buffer = [0; MAX_QUERY_BYTES];
+        while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
+            let mut message = Message::from_vec(&buffer[..length]).unwrap();
+            message.metadata = Metadata::response_from_request(&message.metadata);
+            let name = message.queries[0].name().clone();
+            match ip {
+                Some(ip) => message.answers.push(Record::from_rdata(name, TTL_S, RData::from(ip))),
+                None => message.metadata.response_code = ResponseCode::ServFail,
+            }
+            socket.send_to(&message.to_vec().unwrap(), client).await.unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn first_name_server_that_works_decides() {
+        let expected = IpAddr::from([192, 0, 2, 9]);
+        let mut tasks = JoinSet::new();
+        let mut name_servers = Vec::new();
+        for ip in [None, Some(expected), Some(IpAddr::from([192, 0, 2, 1]))] {
+            let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+            name_servers.push(HostResolver::Servers(vec![socket.local_addr().unwrap()]));
+            tasks.spawn(name_server(socket, ip));
+        }
+
+        assert_eq!(ask_in_order("pay.test", &name_servers).await.unwrap(), [expected]);
+        assert!(ask_in_order("pay.test", &name_servers[..1]).await.is_err());
     }
 
     #[tokio::test]

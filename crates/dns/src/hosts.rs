@@ -8,6 +8,7 @@ use hickory_proto::rr::{RData, RecordType};
 use hickory_resolver::config::{ResolveHosts, ResolverConfig};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::{DnsError, NetError};
+use hickory_resolver::system_conf::read_system_conf;
 use hickory_resolver::{Resolver, TokioResolver};
 use tokio::time::timeout;
 
@@ -35,6 +36,8 @@ pub enum HostResolver {
     System,
     /// Uses only these name servers.
     Servers(Vec<SocketAddr>),
+    /// Uses only these name servers and search domains.
+    Configured(Box<ResolverConfig>),
 }
 
 /// A lookup that produced neither a positive nor a negative answer.
@@ -47,6 +50,19 @@ pub enum LookupError {
 }
 
 impl HostResolver {
+    /// Returns a resolver for each server in `/etc/resolv.conf`, in its order. [`Self::System`] prefers the quickest
+    /// server instead, although a later one may not know the same names.
+    pub(crate) fn each_system_server() -> Result<Vec<Self>, LookupError> {
+        let (system, _options) = read_system_conf()?;
+        let mut resolvers = Vec::new();
+        for server in &system.name_servers {
+            let mut config = system.clone();
+            config.name_servers = vec![server.clone()];
+            resolvers.push(Self::Configured(Box::new(config)));
+        }
+        Ok(resolvers)
+    }
+
     /// Returns the host's IPv4 addresses, or its IPv6 addresses if it has none.
     ///
     /// # Errors
@@ -73,9 +89,14 @@ impl HostResolver {
 
     /// Builds a resolver per lookup, because the system files may change and callers cache results.
     fn resolver(&self) -> Result<TokioResolver, NetError> {
-        let Self::Servers(servers) = self else { return Resolver::builder_tokio()?.build() };
-        let servers = servers.iter().map(name_server).collect();
-        let config = ResolverConfig::from_parts(None, Vec::new(), servers);
+        let config = match self {
+            Self::System => return Resolver::builder_tokio()?.build(),
+            Self::Servers(servers) => {
+                let servers = servers.iter().map(name_server).collect();
+                ResolverConfig::from_parts(None, Vec::new(), servers)
+            }
+            Self::Configured(config) => ResolverConfig::clone(config),
+        };
         let mut builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
         builder.options_mut().use_hosts_file = ResolveHosts::Never;
         builder.build()

@@ -318,13 +318,9 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
     }
     host::check_privileges()?;
     let existed = host::nft(&["list", "tables"], "")?.lines().any(|t| t == "table inet higuma");
-    let ending = if existed {
-        end_redirection(args)?
-    } else {
-        disable_unit()?;
-        Ending::default()
-    };
+    let ending = if existed { end_redirection(args)? } else { Ending::default() };
 
+    disable_unit()?;
     host::nft(&["-f", "-"], rules::DELETE)?;
     match route(Change::Remove, RouteType::Unicast) {
         Err(Errno::SRCH) => {}
@@ -364,9 +360,10 @@ fn end_redirection(args: &UninstallArgs) -> Result<Ending> {
         left.context("the proxy is still in the mesh, so nothing was changed: stop it")?;
         is_stranded = Stage::Stranded.is_announced(uid)?;
     }
-    // Traffic works from here on, so nobody would notice an interruption until a boot restored the rules.
-    disable_unit()?;
     host::nft(&["-f", "-"], &rules::stop_redirecting())?;
+    // Traffic works from here on, so nobody would notice an interruption until a boot restored the rules. The caller
+    // repeats this, and reports an error.
+    drop(disable_unit());
 
     let mut notes = vec!["Applications now accept connections without mTLS.".to_owned()];
     if let Some(uid) = proxy_uid {

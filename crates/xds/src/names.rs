@@ -96,6 +96,9 @@ pub(crate) fn listener(is_inbound: bool, (host, port): (IpAddr, u16)) -> String 
     format!("{}:{host}:{port}", if is_inbound { "inbound" } else { "outbound" })
 }
 
+/// The first route of an outbound, which rejects a host that HTTP/2 does not allow.
+pub(crate) const INVALID_HOST_ROUTE: &str = "invalid-host";
+
 /// The request header that marks a proxy's health check. A sidecar removes it from its application's requests.
 pub(crate) const HEALTH_CHECK_HEADER: &str = "x-higuma-health-check";
 

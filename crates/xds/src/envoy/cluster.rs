@@ -371,6 +371,11 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
         common.max_requests_per_connection = uint32(max_requests);
         http2.max_outbound_control_frames = uint32(protocol::MAX_REMOTE_CONTROL_FRAMES);
     }
+    if let ProtocolConfig::Http2ProtocolOptions(http2) = &mut config
+        && is_application(plan)
+    {
+        http2.max_concurrent_streams = uint32(protocol::MAX_APPLICATION_STREAMS);
+    }
     if has_http_check(plan) {
         common.max_response_headers_kb = uint32(CHECKED_RESPONSE_KIB);
         if let ProtocolConfig::Http2ProtocolOptions(http2) = &mut config {

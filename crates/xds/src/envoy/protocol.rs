@@ -27,6 +27,9 @@ pub(super) const MAX_REMOTE_CONTROL_FRAMES: u32 = 5_000;
 /// Requests on one connection to such a server. Each can be cancelled with a control frame, and exceeding their limit
 /// would close the connection with the streams of all callers.
 pub(super) const MAX_REMOTE_REQUESTS: u32 = 4_000;
+/// Streams on one connection to the application. Envoy fills a new connection before it knows the server's limit, which
+/// RFC 9113 recommends to be no lower than this. nginx closes a connection that exceeds its limit by far.
+pub(super) const MAX_APPLICATION_STREAMS: u32 = 100;
 /// HTTP/2 keepalive between proxies. Requests have no default timeout, so pings must detect a dead
 /// host.
 const PING_INTERVAL_SECS: i64 = 3;

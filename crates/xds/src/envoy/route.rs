@@ -110,6 +110,7 @@ fn reject_invalid_host() -> pb::Route {
     let is_invalid = HeaderMatch::new(":authority", ValueMatch::Regex("|.*@.*".to_owned()));
     let response = pb::DirectResponseAction { status: BAD_REQUEST, ..Default::default() };
     pb::Route {
+        name: names::INVALID_HOST_ROUTE.to_owned(),
         r#match: Some(pb::RouteMatch {
             path_specifier: Some(pb::route_match::PathSpecifier::Prefix("/".to_owned())),
             headers: vec![header_matcher(&is_invalid)],

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::budget::{Budget, LimitExceeded};
 use super::hashing::InvalidHashTable;
+use crate::names::INVALID_HOST_ROUTE;
 
 /// The reason that a patch does not fit a resource.
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +41,7 @@ pub(super) fn apply(
                 return Err(EditError::Renamed);
             }
         }
-        PatchTarget::VirtualHost => edit_list(patch, resource.get_mut("virtualHosts"), budget)?,
+        PatchTarget::VirtualHost => edit_hosts(patch, &mut resource, budget)?,
         PatchTarget::NetworkFilter => {
             for chain in each(resource.get_mut("filterChains")) {
                 edit_list(patch, chain.get_mut("filters"), budget)?;
@@ -55,6 +56,27 @@ pub(super) fn apply(
         }
     }
     Ok(Some(resource))
+}
+
+/// Hides the route for invalid hosts from the patch, so that `/routes/0` is the first route of a policy, as in Kuma.
+fn edit_hosts(patch: &Patch, table: &mut Value, budget: &mut Budget) -> Result<(), EditError> {
+    const FIRST_ROUTES: &str = "/virtualHosts/0/routes";
+
+    let mut hidden = None;
+    if let Some(Value::Array(routes)) = table.pointer_mut(FIRST_ROUTES)
+        && routes.first().is_some_and(|route| route["name"] == INVALID_HOST_ROUTE)
+    {
+        hidden = Some(routes.remove(0));
+    }
+
+    edit_list(patch, table.get_mut("virtualHosts"), budget)?;
+
+    if let Some(route) = hidden
+        && let Some(Value::Array(routes)) = table.pointer_mut(FIRST_ROUTES)
+    {
+        routes.insert(0, route);
+    }
+    Ok(())
 }
 
 fn each(list: Option<&mut Value>) -> impl Iterator<Item = &mut Value> {

@@ -894,6 +894,7 @@ routes:
               safeRegex:
                 regex: "|.*@.*"
           prefix: /
+        name: invalid-host
       - match:
           headers:
           - name: ":method"
@@ -973,6 +974,7 @@ routes:
               safeRegex:
                 regex: "|.*@.*"
           prefix: /
+        name: invalid-host
       - match:
           headers:
           - name: ":method"
@@ -1052,6 +1054,7 @@ routes:
               safeRegex:
                 regex: "|.*@.*"
           prefix: /
+        name: invalid-host
       - match:
           headers:
           - name: ":method"

@@ -987,6 +987,7 @@ routes:
               safeRegex:
                 regex: "|.*@.*"
           prefix: /
+        name: invalid-host
       - match:
           headers:
           - name: ":method"
@@ -1066,6 +1067,7 @@ routes:
               safeRegex:
                 regex: "|.*@.*"
           prefix: /
+        name: invalid-host
       - match:
           headers:
           - name: ":method"

@@ -754,6 +754,7 @@ routes:
               safeRegex:
                 regex: "|.*@.*"
           prefix: /
+        name: invalid-host
       - match:
           headers:
           - name: ":method"
@@ -833,6 +834,7 @@ routes:
               safeRegex:
                 regex: "|.*@.*"
           prefix: /
+        name: invalid-host
       - match:
           headers:
           - name: ":method"

@@ -828,6 +828,7 @@ routes:
               safeRegex:
                 regex: "|.*@.*"
           prefix: /
+        name: invalid-host
       - match:
           headers:
           - name: ":method"

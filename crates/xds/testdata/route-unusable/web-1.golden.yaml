@@ -647,6 +647,7 @@ routes:
               safeRegex:
                 regex: "|.*@.*"
           prefix: /
+        name: invalid-host
       - match:
           headers:
           - name: ":method"

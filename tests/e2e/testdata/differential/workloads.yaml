@@ -270,8 +270,16 @@
 - name: service-mixed-reaches-all
   only: kubernetes
   pace: once
+  setup: |
+    finds_three_instances() {
+        instances=$(http --header 'Connection: close' "mixed.$DOMAIN/instance?[1-60]" | sort -u)
+        [ "$(wc -l <<<"$instances")" -ge 3 ]
+    }
+  # A rollout ends when its last pod is ready, which kube-proxy learns a moment later.
   call: |
-    http --header 'Connection: close' "mixed.$DOMAIN/instance?[1-60]" | sort -u
+    local deadline=$((SECONDS + 10))
+    until finds_three_instances || [ "$SECONDS" -ge "$deadline" ]; do :; done
+    echo "$instances"
   expect: nginx-0 nginx-1 unmeshed
 
 - name: service-session-affinity

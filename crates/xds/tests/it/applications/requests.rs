@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -13,6 +14,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
 use super::mesh::{Location, Mesh, Service};
@@ -185,6 +187,50 @@ async fn host_that_http2_forbids_is_rejected_by_the_callers_proxy() {
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
         assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{host}: {response}");
+    }
+}
+
+/// Answers once `all` requests have arrived, and allows as few streams as a server should.
+async fn serve_together(listener: TcpListener, all: Arc<Barrier>) {
+    const MAX_STREAMS: u32 = 100;
+
+    let mut connections = JoinSet::new();
+    while let Ok((stream, _)) = listener.accept().await {
+        let all = all.clone();
+        let handler = service::service_fn(move |_: Request<Incoming>| {
+            let all = all.clone();
+            async move {
+                all.wait().await;
+                Ok::<_, Infallible>(Response::new(Full::<Bytes>::default()))
+            }
+        });
+        connections.spawn(async move {
+            let mut server = auto::Builder::new(TokioExecutor::new());
+            server.http2().max_concurrent_streams(MAX_STREAMS);
+            drop(server.serve_connection(TokioIo::new(stream), handler).await);
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn burst_exceeds_no_stream_limit_of_an_http2_application() {
+    const BURST: usize = 1_000;
+
+    let mut mesh = Mesh::start(&[Service { instances: 1, ..service("http2") }]).await;
+    mesh.permit(true).await;
+    let address = mesh.route(0, Location::OneZone).applications[0];
+    let listener = TcpListener::bind(address).await.unwrap();
+    let mut application = JoinSet::new();
+    application.spawn(serve_together(listener, Arc::new(Barrier::new(BURST))));
+
+    let mut caller = Caller::connect(&mesh, 0, Location::OneZone, "http2").await;
+    let mut responses = JoinSet::new();
+    for _ in 0..BURST {
+        let request = Request::post("http://api/").body(Full::from("question")).unwrap();
+        responses.spawn(caller.requests.send_request(request));
+    }
+    while let Some(response) = responses.join_next().await {
+        assert_eq!(response.unwrap().unwrap().status(), 200);
     }
 }
 
