@@ -45,7 +45,7 @@ const HTTP2_BUFFER_BYTES: u32 = 32 << 10;
 /// What an ingress or an egress buffers for a peer that does not read.
 pub(super) const SHARED_BUFFER_BYTES: u32 = 32 << 10;
 /// The extension for clusters whose servers have host names.
-pub(super) const DNS_CLUSTER_TYPE: &str = "envoy.cluster.dns";
+pub(crate) const DNS_CLUSTER_TYPE: &str = "envoy.cluster.dns";
 /// Precedes the hash of the servers in the version of a cluster.
 const SERVERS_SEPARATOR: char = '@';
 /// The metadata of an endpoint that selects its transport socket.

@@ -37,7 +37,7 @@ mod tracing;
 pub use access_log::unwritable_log;
 pub use bootstrap::{BootstrapRequest, bootstrap};
 
-pub(crate) use cluster::{finish_cluster, have_different_servers};
+pub(crate) use cluster::{DNS_CLUSTER_TYPE, finish_cluster, have_different_servers};
 pub(crate) use listener::egress_chain_size;
 pub(crate) use message::pack;
 pub(crate) use timeouts::yield_to_patched_replies;

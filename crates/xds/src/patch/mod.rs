@@ -3,6 +3,7 @@
 //! A patch that does not fit a resource, or with which Envoy rejects it, is skipped only for that resource.
 
 mod budget;
+mod dns;
 mod edit;
 mod hashing;
 mod order;
@@ -15,6 +16,7 @@ use envoy_types::pb::google::protobuf::Any;
 use higuma_model::{Capability, Metric, QuotaScope, quota_remedy};
 use higuma_policy::plan::{Operation, Patch, PatchChange, PatchTarget};
 use higuma_policy::{Tags, envoy_json};
+use serde_json::Value;
 
 use budget::{Budget, Budgets, ProxyBudget};
 use edit::EditError;
@@ -136,16 +138,22 @@ fn run_one(
         return Ok(Some(current.clone()));
     }
 
-    if resource_type(patch) == ResourceType::Listener {
-        // A patch can spell a field in two ways, of which decoding leaves one.
-        after = envoy_json::decode(&type_url, &envoy_json::encode(&type_url, &after)?)?;
-        envoy::yield_to_patched_replies(&mut after);
+    // A patch can spell a field in two ways, of which decoding leaves one.
+    let canonical =
+        |json: &Value| envoy_json::decode(&type_url, &envoy_json::encode(&type_url, json)?);
+    match resource_type(patch) {
+        ResourceType::Listener => {
+            after = canonical(&after)?;
+            envoy::yield_to_patched_replies(&mut after);
+        }
+        ResourceType::Cluster => {
+            after = canonical(&after)?;
+            hashing::check(&after)?;
+            dns::move_settings_to_extension(&mut after);
+        }
+        _ => {}
     }
-
     let value = envoy_json::encode(&type_url, &after)?;
-    if patch.target == PatchTarget::Cluster {
-        hashing::check(&envoy_json::decode(&type_url, &value)?)?;
-    }
 
     let refs = References { is_patched: true, ..current.refs().clone() };
     let hash = digest(format!("{}{id}", current.version()).as_bytes());

@@ -247,9 +247,13 @@ async fn check_egress(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
-async fn policy_change_fails_no_call_to_a_host_name() -> Result<()> {
-    require!(Namespaces, Binary("nft"), Binary("dnsmasq"));
+/// A mesh in which `web` calls the ExternalService `outside` at a host name with an IPv4 address.
+struct NamedServer {
+    lab: Lab,
+    name_server: tokio::process::Child,
+}
+
+async fn start_named_server() -> Result<NamedServer> {
     let topology = Topology::new()
         .zone("solo", 1)
         .workload("solo", Workload::new("web").upstream("outside"))
@@ -263,7 +267,7 @@ async fn policy_change_fails_no_call_to_a_host_name() -> Result<()> {
         lab.address("api")?
     );
     let mut dnsmasq = lab.exec("solo", "dnsmasq").args(flags.split(' ')).into_command()?;
-    let mut name_server = dnsmasq.kill_on_drop(true).spawn()?;
+    let name_server = dnsmasq.kill_on_drop(true).spawn()?;
     lab.set_resolv_conf("web", &format!("nameserver {}\n", lab.address("solo")?))?;
     lab.restart("web-dp").await?;
 
@@ -274,6 +278,28 @@ async fn policy_change_fails_no_call_to_a_host_name() -> Result<()> {
     });
     apply(&lab, &[service]).await?;
     wait_status(&lab, "web", "outside", 200).await?;
+    Ok(NamedServer { lab, name_server })
+}
+
+#[tokio::test]
+async fn patch_changes_how_a_host_name_is_resolved() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("dnsmasq"));
+    let NamedServer { lab, name_server: _name_server } = start_named_server().await?;
+
+    for (family, status) in [("V6_ONLY", 503), ("V4_ONLY", 200)] {
+        let value = format!("dnsLookupFamily: {family}");
+        let cluster = json!({"operation": "Patch", "match": {"name": "outside"}, "value": value});
+        let spec = json!({"default": {"appendModifications": [{"cluster": cluster}]}});
+        apply(&lab, &[json!({"type": "MeshProxyPatch", "name": "family", "spec": spec})]).await?;
+        wait_status(&lab, "web", "outside", status).await?;
+    }
+    lab.finish()
+}
+
+#[tokio::test]
+async fn policy_change_fails_no_call_to_a_host_name() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("dnsmasq"));
+    let NamedServer { lab, mut name_server } = start_named_server().await?;
 
     let load = Load::start(&lab, &[("web", "outside")])?;
     for seconds in 10..20 {
