@@ -40,6 +40,10 @@ const DEFAULT_CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// that is slow or lost, but may accept a failure.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long after its start the proxy delays queries while it has no names. An application keeps the real address of a
+/// name that belongs to the mesh, and its calls then bypass the policies or are refused.
+const MAX_STARTUP_DELAY: Duration = Duration::from_secs(4);
+
 /// The host's resolver settings.
 #[derive(Debug, Default)]
 pub struct Resolver {
@@ -114,6 +118,9 @@ pub struct DnsProxy {
     counts: QueryCounts,
     on_unknown: Box<dyn Fn(&str) + Send + Sync>,
     searches: Searches,
+    started_at: Instant,
+    /// The names that the agent needs to get its table.
+    control_planes: Vec<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -165,7 +172,18 @@ impl DnsProxy {
             counts,
             on_unknown: Box::new(on_unknown),
             searches: Searches::default(),
+            started_at: Instant::now(),
+            control_planes: Vec::new(),
         }
+    }
+
+    /// Forwards the queries for these host names without waiting for the table. A cache such as nscd makes the agent's
+    /// own lookups as another user, so those arrive here.
+    #[must_use]
+    pub fn with_control_planes(self, hosts: impl Iterator<Item = String>) -> Self {
+        let names =
+            hosts.map(|host| format!("{}.", host.trim_end_matches('.').to_ascii_lowercase()));
+        Self { control_planes: names.collect(), ..self }
     }
 
     /// Serves both sockets until the future is dropped.
@@ -209,7 +227,7 @@ impl DnsProxy {
             let socket = socket.clone();
             let query = query.to_vec();
             forwards.spawn(async move {
-                let response = proxy.forward(&query, Transport::Udp).await;
+                let response = proxy.relay(&query, Transport::Udp).await;
                 // The client retries if the response is lost.
                 drop(socket.send_to(&response, client).await);
             });
@@ -272,6 +290,29 @@ impl DnsProxy {
         Message::from_vec(query).map(|request| self.encode(request, reply)).unwrap_or_default()
     }
 
+    /// Forwards a query, unless a table that is about to arrive has its name.
+    async fn relay(&self, query: &[u8], transport: Transport) -> Vec<u8> {
+        let is_unloaded = self.names.borrow().is_unloaded();
+        if is_unloaded && !self.is_for_control_plane(query) {
+            let mut names = self.names.clone();
+            let loaded = names.wait_for(|names| !names.is_unloaded());
+            drop(timeout_at(self.started_at + MAX_STARTUP_DELAY, loaded).await);
+
+            if let Some((_, response)) = self.answer(query) {
+                return response;
+            }
+        }
+        self.forward(query, transport).await
+    }
+
+    /// Also matches a name with a search domain.
+    fn is_for_control_plane(&self, query: &[u8]) -> bool {
+        let Ok(request) = Message::from_vec(query) else { return false };
+        let [question] = &request.queries[..] else { return false };
+        let name = question.name().to_ascii().to_ascii_lowercase();
+        self.control_planes.iter().any(|host| name.starts_with(host))
+    }
+
     /// Tries each server until one does not fail or refuse, as a stub resolver does. A slow one can still answer
     /// after the next has been asked, and may know a name that the next does not.
     async fn forward(&self, query: &[u8], transport: Transport) -> Vec<u8> {
@@ -320,7 +361,7 @@ impl tcp::Responder for DnsProxy {
         }
         Ok(match self.answer(&query) {
             Some((_, response)) => response,
-            None => self.forward(&query, Transport::Tcp).await,
+            None => self.relay(&query, Transport::Tcp).await,
         })
     }
 }

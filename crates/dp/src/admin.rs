@@ -22,6 +22,8 @@ const LISTENER_STATS: &str = "/stats?format=json&filter=^listener_manager\\.(lds
 /// An inbound's statistics are named after the port of its application.
 const INBOUND_CONNECTION_STATS: &str =
     "/stats?format=json&usedonly&filter=^http\\.localhost_[0-9]*\\.downstream_cx_active$";
+const INBOUND_PROTOCOL_STATS: &str = "/stats?format=json&usedonly\
+    &filter=^http\\.localhost_[0-9]*\\.downstream_cx_(http2|ssl)_active$";
 /// These count the requests and TCP connections in progress, and the data that clients have yet to receive.
 const WORK_STATS: &str = "/stats?type=Gauges&usedonly\
     &filter=\\.(upstream_rq_(pending_)?active|downstream_cx_tx_bytes_buffered|pending_send_bytes)$";
@@ -131,6 +133,14 @@ impl Admin {
         let scrapes = format!("http.localhost_{metrics_port}.");
         let stats = self.stats(INBOUND_CONNECTION_STATS).await?.stats;
         Ok(stats.iter().any(|stat| stat.value > 0 && !stat.name.starts_with(&scrapes)))
+    }
+
+    /// Returns whether the HTTP inbounds have connections with both mTLS and HTTP/2, as those of other proxies do.
+    pub(crate) async fn has_proxy_callers(&self) -> Result<bool, AdminError> {
+        let stats = self.stats(INBOUND_PROTOCOL_STATS).await?.stats;
+        let is_active =
+            |suffix| stats.iter().any(|stat| stat.value > 0 && stat.name.ends_with(suffix));
+        Ok(is_active("_http2_active") && is_active("_ssl_active"))
     }
 
     /// Returns whether Envoy has nothing left to forward. It may still have HTTP connections without requests.

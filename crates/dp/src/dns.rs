@@ -72,13 +72,14 @@ pub(crate) fn has_ipv6() -> bool {
     std::net::UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok()
 }
 
-/// Starts the proxy on the loopback addresses.
+/// Starts the proxy on the loopback addresses. Each of the `control_planes` is a `HOST:PORT`.
 ///
 /// # Errors
 /// Fails if the port is in use.
 pub(crate) fn start(
     port: u16,
     names: watch::Receiver<Arc<NameTable>>,
+    control_planes: &[String],
     metrics: &Metrics,
     (tasks, done): (&mut Tasks, &tokio_util::sync::CancellationToken),
 ) -> anyhow::Result<()> {
@@ -102,7 +103,10 @@ pub(crate) fn start(
             );
         });
     };
-    let proxy = Arc::new(DnsProxy::new(names, resolver, counts, on_unknown));
+    let addresses = control_planes.iter().filter_map(|address| address.trim().rsplit_once(':'));
+    let hosts = addresses.map(|(host, _port)| host.to_owned());
+    let proxy = DnsProxy::new(names, resolver, counts, on_unknown).with_control_planes(hosts);
+    let proxy = Arc::new(proxy);
     let v6 = has_ipv6().then_some(IpAddr::from(Ipv6Addr::LOCALHOST));
     for ip in [Ipv4Addr::LOCALHOST.into()].into_iter().chain(v6) {
         let serve = proxy.clone().serve(bind(SocketAddr::new(ip, port))?);
@@ -128,12 +132,19 @@ pub(crate) fn start(
 ///
 /// # Errors
 /// Fails if the port is in use.
-pub(crate) fn relay_while_starting(port: u16) -> anyhow::Result<Tasks> {
+pub(crate) fn relay_while_starting(port: u16, control_planes: &[String]) -> anyhow::Result<Tasks> {
     let mut tasks = Tasks::new();
     if !is_listening((Ipv4Addr::LOCALHOST, port).into()) {
-        let (_, names) = watch::channel(Arc::default());
+        let (sender, names) = watch::channel(Arc::new(NameTable::unloaded()));
         let done = tasks.token();
-        start(port, names, &Metrics::new(), (&mut tasks, &done))?;
+        start(port, names, control_planes, &Metrics::new(), (&mut tasks, &done))?;
+
+        // Without a sender, queries would not wait.
+        tasks.spawn("names", async move {
+            done.cancelled().await;
+            drop(sender);
+            Ok(())
+        });
     }
     Ok(tasks)
 }

@@ -165,7 +165,7 @@ pub async fn run_proxy(
                 () = redirect::pod::wait_for_rules(transparent, port) => {}
             }
         }
-        crate::dns::start(port, agent.names(), &metrics, (&mut tasks, &done))?;
+        crate::dns::start(port, agent.names(), &args.cp, &metrics, (&mut tasks, &done))?;
     }
     let resolver = host::start_resolver(args.capabilities, &mut tasks, done.clone()).await?;
     let shutdown_timeout = args.drain_time + SHUTDOWN_STEPS + SHUTDOWN_MARGIN;
@@ -484,11 +484,14 @@ impl Proxy {
 
     /// Waits until only idle HTTP connections remain. The kubelet stops a sidecar after its application, so their next
     /// request would get a 503. Once they are closed, their clients connect to another pod.
+    ///
+    /// Another proxy closes its connection itself, once its application has read the last response.
     async fn wait_for_stranded_callers(&self) {
         let Ok(admin) = Admin::new(&self.agent.admin) else { return std::future::pending().await };
         let metrics_port = self.metrics_addr.map_or(0, |address| address.port());
         while admin.has_http_callers(metrics_port).await != Ok(true)
             || admin.is_idle().await != Ok(true)
+            || admin.has_proxy_callers().await != Ok(false)
         {
             tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
         }

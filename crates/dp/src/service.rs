@@ -156,7 +156,7 @@ impl ServiceArgs {
         let address = match self.address {
             Some(address) => address,
             None if self.transparent => {
-                let _relay = crate::dns::relay_while_starting(dns_port)?;
+                let _relay = crate::dns::relay_while_starting(dns_port, cp)?;
                 wait_for_address(cp).await?
             }
             None => wait_for_address(cp).await?,

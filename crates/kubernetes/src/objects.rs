@@ -101,7 +101,7 @@ impl Retained for Namespace {
 #[derive(Debug, PartialEq)]
 pub(crate) struct Pod {
     pub(crate) uid: String,
-    /// Whether it has the [`PROXY_LABEL`]. If not, it has no sidecar either.
+    /// Whether it has a proxy and the [`PROXY_LABEL`]. If not, it has no sidecar either.
     pub(crate) has_proxy: bool,
     pub(crate) labels: Labels,
     pub(crate) annotations: Labels,
@@ -149,12 +149,18 @@ impl Retained for Pod {
             return None;
         }
         let labels = metadata.labels.unwrap_or_default();
-        let has_proxy = labels.get(PROXY_LABEL).is_some_and(|proxy| proxy != "none");
         let owner = metadata.owner_references.into_iter().flatten().next();
         let workload = owner.map(|owner| workload(&owner.kind, &owner.name, &labels).to_owned());
         let containers = items(&spec["containers"]).iter().chain(items(&spec["initContainers"]));
+        let has_sidecar = containers.clone().any(|container| container["name"] == SIDECAR);
+        let has_proxy = match labels.get(PROXY_LABEL).map(String::as_str) {
+            None | Some("none") => false,
+            Some("ingress" | "egress") => true,
+            // A template that was copied from a pod can have the label without being injected.
+            Some(_) => has_sidecar,
+        };
         // A sidecar that has lost its label is not in the mesh, but must not be called in plaintext either.
-        if !has_proxy && containers.clone().any(|container| container["name"] == SIDECAR) {
+        if !has_proxy && has_sidecar {
             return None;
         }
 

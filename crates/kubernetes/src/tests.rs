@@ -33,7 +33,10 @@ fn pod() -> Value {
         json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "api-5f", "uid": "r"});
     json!({
         "metadata": {"namespace": "shop", "name": "api-5f-x", "uid": "pod-1", "labels": labels, "ownerReferences": [owner]},
-        "spec": {"containers": [{"ports": [{"name": "http", "containerPort": 8080}]}]},
+        "spec": {
+            "initContainers": [{"name": "kuma-sidecar"}],
+            "containers": [{"ports": [{"name": "http", "containerPort": 8080}]}],
+        },
         "status": {"podIPs": [{"ip": "10.0.0.7"}]},
     })
 }

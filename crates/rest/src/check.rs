@@ -591,7 +591,7 @@ fn skipped(propagation: &Propagation) -> Vec<Finding> {
             if resource.r#type == SkippedResource::NAMESPACE {
                 let message =
                     format!("namespace {} of zone {name}: {}", resource.name, resource.reason);
-                let fix = "if it exceeds a quota, raise that or split the namespace; then restart its pods";
+                let fix = "restart its pods, but only once it is within its quotas";
                 findings.push(finding(Status::Warning, message, fix));
                 continue;
             }

@@ -482,8 +482,9 @@ pub(super) fn check_mesh_label(pod: &Value) -> Result<()> {
 /// Rejects a change of the label by which the zone knows a pod's sidecar. Without it, the pod is ready but unreachable.
 pub(super) fn check_proxy_label(old: &Value, new: &Value) -> Result<()> {
     let label = |pod: &Value| pod["metadata"]["labels"][PROXY_LABEL].clone();
+    let has_sidecar = containers(old).any(|container| container["name"] == SIDECAR);
     ensure!(
-        label(old) != "sidecar" || label(new) == "sidecar",
+        !has_sidecar || label(old) != "sidecar" || label(new) == "sidecar",
         "a running pod must keep the label {PROXY_LABEL}: to take it out of the mesh, disable its \
          injection and replace the pod"
     );

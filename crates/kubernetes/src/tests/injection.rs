@@ -4,6 +4,7 @@ use crate::injector::pod::{Injection, Settings, check_patch};
 /// Injects a pod with one container, after merging `changes` into both.
 fn inject(changes: &Value, container: &Value) -> anyhow::Result<(Value, Vec<String>)> {
     let mut pod = pod();
+    json_patch::merge(&mut pod, &json!({"spec": {"initContainers": null}}));
     json_patch::merge(&mut pod, changes);
     json_patch::merge(&mut pod["spec"]["containers"][0], container);
     let (image, image_pull_policy) = ("higuma".to_owned(), "Never".to_owned());

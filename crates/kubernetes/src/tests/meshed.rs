@@ -159,6 +159,10 @@ fn warns_about_pods_that_missed_their_injection() {
     assert!(reason.contains("such as worker have no sidecar"), "{reason}");
     assert_eq!(warnings("disabled", &plain), []);
 
+    let mut labeled = plain.clone();
+    labeled["metadata"]["labels"] = json!({"higuma.io/proxy": "sidecar"});
+    assert_eq!(warnings("enabled", &labeled).len(), 1);
+
     let mut opted_out = plain.clone();
     opted_out["metadata"]["labels"] = json!({"kuma.io/sidecar-injection": "disabled"});
     let mut on_host = plain.clone();

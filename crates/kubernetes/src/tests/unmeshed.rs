@@ -80,7 +80,7 @@ fn pod_is_unmeshed_only_if_its_object_says_so() {
     successor["metadata"]["uid"] = "pod-3".into();
     let mut unlabeled = plain_pod();
     unlabeled["spec"]["initContainers"] = json!([{"name": "kuma-sidecar"}]);
-    let mut unregistered = plain_pod();
+    let mut unregistered = unlabeled.clone();
     unregistered["metadata"]["labels"]["higuma.io/proxy"] = "sidecar".into();
     let mut gateway = unregistered.clone();
     gateway["metadata"]["annotations"] = json!({"kuma.io/gateway": "enabled"});

@@ -138,7 +138,7 @@ impl InboundPlan {
             connection,
             cluster: ClusterSettings::new(connect, idle),
             timeouts: vec![(Client::Any, RequestTimeouts::default())],
-            retries: RetryRule::inbound(),
+            retries: RetryRule::inbound(protocol),
             faults: Vec::new(),
             faults_by_client: Vec::new(),
             request_limits: Vec::new(),

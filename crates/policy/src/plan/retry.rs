@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use super::{HeaderMatch, ValueMatch};
+use crate::destination::Protocol;
 use crate::tags::Tags;
 
 /// Set by an inbound on local replies to requests that never reached the application, so the
@@ -106,6 +107,14 @@ impl Retry {
         }
     }
 
+    /// Envoy fills a new HTTP/2 connection before it knows the server's limit on streams, so each attempt of a burst can
+    /// be refused again. Other failures are left to the caller, which can choose another instance.
+    fn outlast_refused_streams(&mut self) {
+        self.conditions = vec!["refused-stream"];
+        self.max_retries = 20;
+        self.max_interval = Some(Duration::from_millis(500));
+    }
+
     pub(crate) fn add_condition(&mut self, condition: &'static str) {
         if !self.conditions.contains(&condition) {
             self.conditions.push(condition);
@@ -122,7 +131,7 @@ impl RetryRule {
 
     /// Retries on another connection, because an application may close an idle one just as the
     /// inbound reuses it.
-    pub(super) fn inbound() -> Vec<Self> {
+    pub(super) fn inbound(protocol: Protocol) -> Vec<Self> {
         let retry = Retry {
             conditions: vec!["refused-stream", "reset-before-request"],
             response_headers: Vec::new(),
@@ -133,7 +142,15 @@ impl RetryRule {
             hosts: HostSelection::default(),
             ..Retry::undelivered()
         };
-        Self::defaults(retry, Some(HeaderMatch::new(RETRY_POLICY_HEADER, ValueMatch::Absent)))
+        let has_no_policy = HeaderMatch::new(RETRY_POLICY_HEADER, ValueMatch::Absent);
+        let mut rules = Self::defaults(retry, Some(has_no_policy));
+
+        if matches!(protocol, Protocol::Http2 | Protocol::Grpc) {
+            for rule in rules.iter_mut().filter(|rule| rule.when.is_empty()) {
+                rule.retry.outlast_refused_streams();
+            }
+        }
+        rules
     }
 
     /// Removes the rule for safe methods from the default rules.

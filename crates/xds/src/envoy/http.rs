@@ -13,15 +13,12 @@ use higuma_policy::plan::UNDELIVERED_HEADER;
 
 use super::health::{GRPC_CHECK_PATH, SKIPPED_CHECK_STATUS};
 use super::message::{ads, header, inline_text, pack, seconds, uint32};
-use super::{access_log, failures, filter, limits, protocol, rbac, tracing};
+use super::{access_log, failures, filter, lifetime, limits, protocol, rbac, tracing};
 use crate::names::{self, HEALTH_CHECK_HEADER};
-use crate::plan::{Availability, Direction, HttpPlan};
+use crate::plan::{Authorization, Availability, Direction, HttpPlan};
 use crate::proxy::ListenerRevision;
 
 const NO_LIMIT: i64 = 0;
-/// After this an mTLS connection accepts no new requests, while its open streams continue. Certificates are verified
-/// only in the handshake, so this bounds how long a revoked one can be used. Proxies reconnect sooner anyway.
-const MAX_MTLS_CONNECTION_SECS: i64 = 30;
 
 const PROBES: &str = "probes";
 const MONITORING_HEADERS_KIB: u32 = 16;
@@ -42,7 +39,7 @@ pub(super) const RBAC_FILTER: &str = "envoy.filters.http.rbac";
 pub(super) fn manager(
     plan: &HttpPlan,
     direction: Direction,
-    mtls: bool,
+    mtls: Option<&Authorization>,
     revision: ListenerRevision,
 ) -> hcm::HttpConnectionManager {
     let mut manager = base(&plan.route, &plan.stat_prefix, &plan.default_host);
@@ -52,17 +49,17 @@ pub(super) fn manager(
             manager.local_reply_config = Some(mark_undelivered());
             manager.access_log = vec![failures::http_inbound()];
             manager.http_filters.splice(..0, limits::filters().chain([drain_after_undelivered()]));
+            if revision >= ListenerRevision::V2 {
+                accept_added_headers(&mut manager);
+            }
         }
         Direction::Outbound => manager.access_log = vec![failures::http_outbound()],
     }
     manager.access_log.extend(plan.logs.iter().map(access_log::http));
     manager.tracing =
         plan.tracing.as_ref().map(|(tracing, service)| tracing::config(tracing, service));
-    if mtls {
-        manager.common_http_protocol_options.get_or_insert_default().max_connection_duration =
-            seconds(MAX_MTLS_CONNECTION_SECS);
-        // With direct access, the client is an application. Closing its idle connection would race with its next request.
-        manager.http1_safe_max_connection_duration = revision >= ListenerRevision::V2;
+    if let Some(authorization) = mtls {
+        lifetime::limit(&mut manager, authorization, revision);
         let deny = Rbac { rules: Some(rbac::deny_all()), ..Default::default() };
         manager.http_filters.insert(0, http_filter(RBAC_FILTER, pack(deny)));
         let forward = hcm::http_connection_manager::ForwardClientCertDetails::SanitizeSet;
@@ -74,6 +71,17 @@ pub(super) fn manager(
             });
     }
     manager
+}
+
+/// Leaves room for the headers that the caller's proxy adds. A request that only this proxy rejects would count as a
+/// failure of its instance.
+fn accept_added_headers(manager: &mut hcm::HttpConnectionManager) {
+    const ADDED_HEADERS: u32 = 200;
+    const ADDED_KIB: u32 = 128;
+
+    let options = manager.common_http_protocol_options.get_or_insert_default();
+    options.max_headers_count = uint32(protocol::MAX_HEADERS + ADDED_HEADERS);
+    manager.max_request_headers_kb = uint32(protocol::MAX_HEADERS_KIB + ADDED_KIB);
 }
 
 /// Lowers the limits of a listener that anyone can call. With the usual ones, one HTTP/2 connection could hold any

@@ -40,7 +40,10 @@ const INSPECTOR_BUFFER_BYTES: u32 = 2 << 10;
 const MONITORING_BUFFER_BYTES: u32 = 16 << 10;
 /// What an HTTP outbound reads from a client at a time. The reads of all uploads queue up ahead of the pings and the other
 /// requests of their upstream connection, so larger ones would make a narrow link look dead.
-const HTTP_OUTBOUND_BUFFER_BYTES: u32 = 32 << 10;
+///
+/// It must also hold several reads from the server. Otherwise each of them pauses the stream, and Envoy discards what a
+/// paused stream has received if the server ends it before the client does.
+const HTTP_OUTBOUND_BUFFER_BYTES: u32 = 128 << 10;
 /// An ingress's attempts are short. Together, they outlast the connect timeout of its callers.
 const INGRESS_CONNECT_ATTEMPTS: u32 = 12;
 
@@ -64,6 +67,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
         }
         Handler::Http(conf) => {
             let mut listener = listener(plan, |mtls| {
+                let mtls = plan.mtls.as_ref().filter(|_| mtls);
                 let mut manager = http::manager(conf, plan.direction, mtls, plan.revision);
                 if plan.is_monitoring {
                     http::limit_to_scrapes(&mut manager);
@@ -74,7 +78,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
                     }
                     tracing::ignore_client_request_id(&mut manager);
                 }
-                http_filters(conf, manager, plan.mtls.as_ref().filter(|_| mtls))
+                http_filters(conf, manager, mtls)
             });
             if plan.revision >= ListenerRevision::V2 && plan.direction == Direction::Outbound {
                 listener.per_connection_buffer_limit_bytes = uint32(HTTP_OUTBOUND_BUFFER_BYTES);
@@ -289,7 +293,7 @@ fn terminating(
         }
     } else if let Handler::Http(conf) = &plan.handler {
         refs.routes.push(conf.route.clone());
-        let manager = http::manager(conf, Direction::Inbound, true, revision);
+        let manager = http::manager(conf, Direction::Inbound, Some(&plan.mtls), revision);
         filters.extend(http_filters(conf, manager, Some(&plan.mtls)));
 
         // The rules are in the routes, which an open WebSocket or stream does not read again.

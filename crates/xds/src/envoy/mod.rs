@@ -19,6 +19,7 @@ mod handshake;
 mod health;
 mod http;
 mod internal;
+mod lifetime;
 mod limits;
 mod listener;
 mod matcher;

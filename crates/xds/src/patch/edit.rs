@@ -6,6 +6,7 @@ use json_patch::PatchOperation;
 use serde_json::Value;
 
 use super::budget::{Budget, LimitExceeded};
+use super::dns::OwnResolver;
 use super::hashing::InvalidHashTable;
 use crate::names::INVALID_HOST_ROUTE;
 
@@ -22,6 +23,8 @@ pub(super) enum EditError {
     Message(#[from] InvalidMessage),
     #[error(transparent)]
     HashTable(#[from] InvalidHashTable),
+    #[error(transparent)]
+    Resolver(#[from] OwnResolver),
 }
 
 /// Returns the changed resource, or `None` to remove it.

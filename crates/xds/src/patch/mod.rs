@@ -149,6 +149,7 @@ fn run_one(
         ResourceType::Cluster => {
             after = canonical(&after)?;
             hashing::check(&after)?;
+            dns::check_resolver(&after)?;
             dns::move_settings_to_extension(&mut after);
         }
         _ => {}

@@ -403,7 +403,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:127.0.0.1:9001
-    perConnectionBufferLimitBytes: 32768
+    perConnectionBufferLimitBytes: 131072
     trafficDirection: OUTBOUND
 routes:
   "outbound:api":

@@ -531,7 +531,8 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
-            maxHeadersCount: 1000
+            maxHeadersCount: 1200
+          drainTimeout: 31536000s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true
           http2ProtocolOptions:
@@ -550,6 +551,31 @@ listeners:
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC
               rules: {}
+          - name: envoy.filters.http.set_filter_state
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.set_filter_state.v3.Config
+              onRequestHeaders:
+              - factoryKey: envoy.string
+                formatString:
+                  textFormatSource:
+                    inlineString: "%PROTOCOL% %COMMON_DURATION(DS_CX_BEG:DS_RX_BEG:ms)%"
+                objectKey: higuma.connection_age
+          - name: higuma.filters.http.connection_age
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC
+              rules:
+                action: DENY
+                policies:
+                  expired-connection:
+                    permissions:
+                    - any: true
+                    principals:
+                    - filterState:
+                        key: higuma.connection_age
+                        stringMatch:
+                          safeRegex:
+                            regex: HTTP/2 (3[5-9]|[4-9][0-9]|[0-9]{3,})[0-9]{3}
+              rulesStatPrefix: connection_age
           - disabled: true
             name: envoy.filters.http.local_ratelimit
             typedConfig:
@@ -616,7 +642,7 @@ listeners:
                 header:
                   key: x-higuma-undelivered
                   value: "true"
-          maxRequestHeadersKb: 1024
+          maxRequestHeadersKb: 1152
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
             typedConfig:
@@ -728,7 +754,8 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
-            maxHeadersCount: 1000
+            maxHeadersCount: 1200
+          drainTimeout: 31536000s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true
           http2ProtocolOptions:
@@ -747,6 +774,31 @@ listeners:
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC
               rules: {}
+          - name: envoy.filters.http.set_filter_state
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.set_filter_state.v3.Config
+              onRequestHeaders:
+              - factoryKey: envoy.string
+                formatString:
+                  textFormatSource:
+                    inlineString: "%PROTOCOL% %COMMON_DURATION(DS_CX_BEG:DS_RX_BEG:ms)%"
+                objectKey: higuma.connection_age
+          - name: higuma.filters.http.connection_age
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC
+              rules:
+                action: DENY
+                policies:
+                  expired-connection:
+                    permissions:
+                    - any: true
+                    principals:
+                    - filterState:
+                        key: higuma.connection_age
+                        stringMatch:
+                          safeRegex:
+                            regex: HTTP/2 (3[5-9]|[4-9][0-9]|[0-9]{3,})[0-9]{3}
+              rulesStatPrefix: connection_age
           - disabled: true
             name: envoy.filters.http.local_ratelimit
             typedConfig:
@@ -813,7 +865,7 @@ listeners:
                 header:
                   key: x-higuma-undelivered
                   value: "true"
-          maxRequestHeadersKb: 1024
+          maxRequestHeadersKb: 1152
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
             typedConfig:
@@ -1078,7 +1130,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:240.1.0.1:80
-    perConnectionBufferLimitBytes: 32768
+    perConnectionBufferLimitBytes: 131072
     trafficDirection: OUTBOUND
   "outbound:240.1.0.2:80":
     address:
@@ -1224,7 +1276,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:240.1.0.5:80
-    perConnectionBufferLimitBytes: 32768
+    perConnectionBufferLimitBytes: 131072
     trafficDirection: OUTBOUND
   "outbound:255.254.0.3:80":
     address:
@@ -1335,7 +1387,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:255.254.0.3:80
-    perConnectionBufferLimitBytes: 32768
+    perConnectionBufferLimitBytes: 131072
     trafficDirection: OUTBOUND
 routes:
   "inbound:10.0.0.2:8080":

@@ -614,7 +614,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:240.1.0.1:80
-    perConnectionBufferLimitBytes: 32768
+    perConnectionBufferLimitBytes: 131072
     trafficDirection: OUTBOUND
   "outbound:240.1.0.2:80":
     address:
@@ -760,7 +760,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:240.1.0.5:80
-    perConnectionBufferLimitBytes: 32768
+    perConnectionBufferLimitBytes: 131072
     trafficDirection: OUTBOUND
   "outbound:255.254.0.3:80":
     address:
@@ -871,7 +871,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:255.254.0.3:80
-    perConnectionBufferLimitBytes: 32768
+    perConnectionBufferLimitBytes: 131072
     trafficDirection: OUTBOUND
 routes:
   "outbound:Api":

@@ -498,7 +498,8 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
-            maxHeadersCount: 1000
+            maxHeadersCount: 1200
+          drainTimeout: 31536000s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true
           http2ProtocolOptions:
@@ -517,6 +518,31 @@ listeners:
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC
               rules: {}
+          - name: envoy.filters.http.set_filter_state
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.set_filter_state.v3.Config
+              onRequestHeaders:
+              - factoryKey: envoy.string
+                formatString:
+                  textFormatSource:
+                    inlineString: "%PROTOCOL% %COMMON_DURATION(DS_CX_BEG:DS_RX_BEG:ms)%"
+                objectKey: higuma.connection_age
+          - name: higuma.filters.http.connection_age
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC
+              rules:
+                action: DENY
+                policies:
+                  expired-connection:
+                    permissions:
+                    - any: true
+                    principals:
+                    - filterState:
+                        key: higuma.connection_age
+                        stringMatch:
+                          safeRegex:
+                            regex: HTTP/2 (3[5-9]|[4-9][0-9]|[0-9]{3,})[0-9]{3}
+              rulesStatPrefix: connection_age
           - disabled: true
             name: envoy.filters.http.local_ratelimit
             typedConfig:
@@ -583,7 +609,7 @@ listeners:
                 header:
                   key: x-higuma-undelivered
                   value: "true"
-          maxRequestHeadersKb: 1024
+          maxRequestHeadersKb: 1152
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
             typedConfig:
@@ -753,7 +779,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:127.0.0.1:9001
-    perConnectionBufferLimitBytes: 32768
+    perConnectionBufferLimitBytes: 131072
     trafficDirection: OUTBOUND
   "outbound:127.0.0.1:9002":
     address:
@@ -911,7 +937,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:127.0.0.1:9004
-    perConnectionBufferLimitBytes: 32768
+    perConnectionBufferLimitBytes: 131072
     trafficDirection: OUTBOUND
 routes:
   "inbound:10.0.0.1:8080":

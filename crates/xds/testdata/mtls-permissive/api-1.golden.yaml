@@ -347,7 +347,8 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
-            maxHeadersCount: 1000
+            maxHeadersCount: 1200
+          drainTimeout: 31536000s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true
           http2ProtocolOptions:
@@ -366,6 +367,31 @@ listeners:
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC
               rules: {}
+          - name: envoy.filters.http.set_filter_state
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.set_filter_state.v3.Config
+              onRequestHeaders:
+              - factoryKey: envoy.string
+                formatString:
+                  textFormatSource:
+                    inlineString: "%PROTOCOL% %COMMON_DURATION(DS_CX_BEG:DS_RX_BEG:ms)%"
+                objectKey: higuma.connection_age
+          - name: higuma.filters.http.connection_age
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC
+              rules:
+                action: DENY
+                policies:
+                  expired-connection:
+                    permissions:
+                    - any: true
+                    principals:
+                    - filterState:
+                        key: higuma.connection_age
+                        stringMatch:
+                          safeRegex:
+                            regex: HTTP/2 (3[5-9]|[4-9][0-9]|[0-9]{3,})[0-9]{3}
+              rulesStatPrefix: connection_age
           - disabled: true
             name: envoy.filters.http.local_ratelimit
             typedConfig:
@@ -432,7 +458,7 @@ listeners:
                 header:
                   key: x-higuma-undelivered
                   value: "true"
-          maxRequestHeadersKb: 1024
+          maxRequestHeadersKb: 1152
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
             typedConfig:
@@ -517,7 +543,7 @@ listeners:
                     [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
           commonHttpProtocolOptions:
             idleTimeout: 7200s
-            maxHeadersCount: 1000
+            maxHeadersCount: 1200
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647
@@ -596,7 +622,7 @@ listeners:
                 header:
                   key: x-higuma-undelivered
                   value: "true"
-          maxRequestHeadersKb: 1024
+          maxRequestHeadersKb: 1152
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
             typedConfig:

@@ -86,7 +86,8 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
-            maxHeadersCount: 1000
+            maxHeadersCount: 1200
+          drainTimeout: 31536000s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true
           http2ProtocolOptions:
@@ -105,6 +106,31 @@ listeners:
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC
               rules: {}
+          - name: envoy.filters.http.set_filter_state
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.set_filter_state.v3.Config
+              onRequestHeaders:
+              - factoryKey: envoy.string
+                formatString:
+                  textFormatSource:
+                    inlineString: "%PROTOCOL% %COMMON_DURATION(DS_CX_BEG:DS_RX_BEG:ms)%"
+                objectKey: higuma.connection_age
+          - name: higuma.filters.http.connection_age
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC
+              rules:
+                action: DENY
+                policies:
+                  expired-connection:
+                    permissions:
+                    - any: true
+                    principals:
+                    - filterState:
+                        key: higuma.connection_age
+                        stringMatch:
+                          safeRegex:
+                            regex: HTTP/2 (3[5-9]|[4-9][0-9]|[0-9]{3,})[0-9]{3}
+              rulesStatPrefix: connection_age
           - disabled: true
             name: envoy.filters.http.local_ratelimit
             typedConfig:
@@ -171,7 +197,7 @@ listeners:
                 header:
                   key: x-higuma-undelivered
                   value: "true"
-          maxRequestHeadersKb: 1024
+          maxRequestHeadersKb: 1152
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
             typedConfig:

@@ -84,7 +84,7 @@ listeners:
                     [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
           commonHttpProtocolOptions:
             idleTimeout: 7200s
-            maxHeadersCount: 1000
+            maxHeadersCount: 1200
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647
@@ -163,7 +163,7 @@ listeners:
                 header:
                   key: x-higuma-undelivered
                   value: "true"
-          maxRequestHeadersKb: 1024
+          maxRequestHeadersKb: 1152
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
             typedConfig:

@@ -230,7 +230,7 @@ listeners:
                     [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
           commonHttpProtocolOptions:
             idleTimeout: 30s
-            maxHeadersCount: 1000
+            maxHeadersCount: 1200
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647
@@ -309,7 +309,7 @@ listeners:
                 header:
                   key: x-higuma-undelivered
                   value: "true"
-          maxRequestHeadersKb: 1024
+          maxRequestHeadersKb: 1152
           originalIpDetectionExtensions:
           - name: envoy.http.original_ip_detection.custom_header
             typedConfig:
@@ -446,7 +446,7 @@ listeners:
           - upgradeType: SPDY/3.1
       name: plaintext-idle-1200000ms-headers-0ms
     name: outbound:127.0.0.1:9001
-    perConnectionBufferLimitBytes: 32768
+    perConnectionBufferLimitBytes: 131072
     trafficDirection: OUTBOUND
   "outbound:127.0.0.1:9002":
     address:

@@ -92,6 +92,9 @@ serve_applications() {
     for port in 7004 7005; do
         socat "TCP-LISTEN:$port,fork,backlog=64" EXEC:"bash $DATA/repeat-header.sh" &
     done
+    for port in 7006 7007; do
+        socat "TCP-LISTEN:$port,fork,backlog=64" EXEC:"bash $DATA/send-and-close.sh",nofork &
+    done
     mkdir /run/mariadb
     mariadbd --no-defaults --user root --datadir /run/mariadb --socket /run/mariadb/socket \
         --skip-grant-tables --skip-name-resolve --skip-innodb --default-storage-engine MyISAM &
@@ -105,7 +108,7 @@ wait_for_applications() {
     await is_listening 53 6379 7000 7002 8080 8090
     has_all_rows || return 0
 
-    await is_listening 3306 7003 7004 7005 8443
+    await is_listening 3306 7003 7004 7005 7006 7007 8443
     await etcdctl put first 1
     await psql -h 127.0.0.1 -c ''
 }

@@ -453,6 +453,32 @@
     remedy: Declare the port's protocol as `tcp`.
     remedied: upload raw.$DOMAIN 8081
 
+- name: server-ends-stream-first
+  pace: once
+  setup: |
+    read_slowly() {
+        printf '%s\r\n' 'GET / HTTP/1.1' 'Host: push' 'Connection: Upgrade' 'Upgrade: websocket' '' >&3
+        while read -r -t 20 line <&3 && [ "$line" != $'\r' ]; do :; done
+        for _ in {1..32}; do
+            timeout 20 dd bs=250000 count=1 iflag=fullblock <&3 2>/dev/null
+            sleep 0.05
+        done
+    }
+    receive() { # host, port
+        if [ "$(read_slowly 3<>/dev/tcp/$1/$2 | wc -c)" -eq 8000000 ]; then echo all; else echo some; fi
+    }
+  call: receive push.$DOMAIN 7006
+  expect: all
+  difference:
+    description: >-
+      **A WebSocket or a bidirectional gRPC stream can lose its last messages if the server ends it before the client has closed its side.** Envoy then
+      resets the stream, and discards what it still holds for the client. That happens from about 64 KiB of unread data. The client gets an error.
+    output: some
+    remedy: >-
+      Have a WebSocket server wait for the client's close frame, and a gRPC client close its side once it has sent everything. Or declare the
+      port's protocol as `tcp`.
+    remedied: receive push-tcp.$DOMAIN 7007
+
 - name: server-closes-with-unread-data
   pace: once
   setup: |

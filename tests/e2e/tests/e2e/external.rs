@@ -283,6 +283,9 @@ async fn start_named_server() -> Result<NamedServer> {
 
 #[tokio::test]
 async fn patch_changes_how_a_host_name_is_resolved() -> Result<()> {
+    const SYSTEM_RESOLVER: &str = "type.googleapis.com/\
+        envoy.extensions.network.dns_resolver.getaddrinfo.v3.GetAddrInfoDnsResolverConfig";
+
     require!(Namespaces, Binary("nft"), Binary("dnsmasq"));
     let NamedServer { lab, name_server: _name_server } = start_named_server().await?;
 
@@ -293,6 +296,16 @@ async fn patch_changes_how_a_host_name_is_resolved() -> Result<()> {
         apply(&lab, &[json!({"type": "MeshProxyPatch", "name": "family", "spec": spec})]).await?;
         wait_status(&lab, "web", "outside", status).await?;
     }
+
+    // Only the agent knows the name that Envoy asks for.
+    let resolver = json!({"name": "system", "typedConfig": {"@type": SYSTEM_RESOLVER}});
+    let value = json!({"typedDnsResolverConfig": resolver}).to_string();
+    let cluster = json!({"operation": "Patch", "match": {"name": "outside"}, "value": value});
+    let spec = json!({"default": {"appendModifications": [{"cluster": cluster}]}});
+    let patch = json!({"type": "MeshProxyPatch", "name": "family", "spec": spec}).to_string();
+    crate::support::apply(&lab, &patch, "--wait").exits(5).await?;
+    crate::support::wait_output(&lab, "inspect dataplanes", "a DNS resolver of its own").await?;
+    assert_eq!(lab.upstream("web", "outside")?.get("/").await?.status, 200);
     lab.finish()
 }
 

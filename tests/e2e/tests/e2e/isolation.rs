@@ -1042,40 +1042,6 @@ async fn ingress_buffers_little_for_a_server_that_does_not_read() -> Result<()> 
     lab.finish()
 }
 
-/// The HTTP/2 frames that the tests send (RFC 9113, section 6).
-#[derive(Clone, Copy)]
-enum Frame {
-    /// A request whose body is still to come.
-    Request {
-        stream: u32,
-    },
-    Cancel {
-        stream: u32,
-    },
-    Settings,
-    Ping,
-}
-
-impl Frame {
-    fn encode(self) -> Vec<u8> {
-        const END_HEADERS: u8 = 4;
-        /// `POST http://a/` in HPACK.
-        const REQUEST: &[u8] = &[0x83, 0x86, 0x84, 1, 1, b'a'];
-        const CANCEL: &[u8] = &[0, 0, 0, 8];
-
-        let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
-            let length = u8::try_from(payload.len()).expect("invariant: payloads are short");
-            [&[0, 0, length, kind, flags], &stream.to_be_bytes()[..], payload].concat()
-        };
-        match self {
-            Self::Request { stream } => frame(1, END_HEADERS, stream, REQUEST),
-            Self::Cancel { stream } => frame(3, 0, stream, CANCEL),
-            Self::Settings => frame(4, 0, 0, &[]),
-            Self::Ping => frame(6, 0, 0, &[0; 8]),
-        }
-    }
-}
-
 #[tokio::test]
 async fn burst_of_cancellations_closes_no_connection() -> Result<()> {
     const BATCHES: u32 = 40;
@@ -1090,7 +1056,7 @@ async fn burst_of_cancellations_closes_no_connection() -> Result<()> {
         anyhow::Ok(lab.envoy_stats(node, filter).await?.values().sum::<u64>())
     };
 
-    let mut burst = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    let mut burst = Frame::PREFACE.to_vec();
     burst.extend(Frame::Settings.encode());
     for batch in 0..BATCHES {
         let streams = Vec::from_iter((0..BATCH).map(|index| 2 * (batch * BATCH + index) + 1));

@@ -14,6 +14,7 @@ mod dev;
 mod diagnose;
 mod differential;
 mod dns;
+mod downloads;
 mod durability;
 mod examples;
 mod external;

@@ -167,3 +167,40 @@ impl Authority {
         Ok((params.signed_by(&key, &self.0)?, key))
     }
 }
+
+/// The HTTP/2 frames that the tests send (RFC 9113, section 6).
+#[derive(Clone, Copy)]
+pub(crate) enum Frame {
+    /// A request whose body is still to come.
+    Request {
+        stream: u32,
+    },
+    Cancel {
+        stream: u32,
+    },
+    Settings,
+    Ping,
+}
+
+impl Frame {
+    /// Precedes the frames of a client.
+    pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+    pub(crate) fn encode(self) -> Vec<u8> {
+        const END_HEADERS: u8 = 4;
+        /// `POST http://a/` in HPACK.
+        const REQUEST: &[u8] = &[0x83, 0x86, 0x84, 1, 1, b'a'];
+        const CANCEL: &[u8] = &[0, 0, 0, 8];
+
+        let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+            let length = u8::try_from(payload.len()).expect("invariant: payloads are short");
+            [&[0, 0, length, kind, flags], &stream.to_be_bytes()[..], payload].concat()
+        };
+        match self {
+            Self::Request { stream } => frame(1, END_HEADERS, stream, REQUEST),
+            Self::Cancel { stream } => frame(3, 0, stream, CANCEL),
+            Self::Settings => frame(4, 0, 0, &[]),
+            Self::Ping => frame(6, 0, 0, &[0; 8]),
+        }
+    }
+}

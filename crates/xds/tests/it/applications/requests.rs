@@ -190,10 +190,33 @@ async fn host_that_http2_forbids_is_rejected_by_the_callers_proxy() {
     }
 }
 
-/// Answers once `all` requests have arrived, and allows as few streams as a server should.
-async fn serve_together(listener: TcpListener, all: Arc<Barrier>) {
-    const MAX_STREAMS: u32 = 100;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_callers_proxy_rejects_too_many_headers() {
+    let mut mesh = Mesh::start(&[Service { instances: 1, ..service("http") }]).await;
+    mesh.permit(true).await;
+    let route = mesh.route(0, Location::OneZone);
+    let mut application = JoinSet::new();
+    let listener = TcpListener::bind(route.applications[0]).await.unwrap();
+    crate::traffic::serve(&mut application, listener, "one");
 
+    for count in 990..1_005 {
+        let headers = "a: b\r\n".repeat(count);
+        let request = format!("GET / HTTP/1.1\r\nhost: api\r\n{headers}\r\n");
+        let mut stream = TcpStream::connect(route.outbound).await.unwrap();
+        stream.write_all(request.as_bytes()).await.unwrap();
+
+        let mut status_line = [0; "HTTP/1.1 200".len()];
+        stream.read_exact(&mut status_line).await.unwrap();
+        let status_line = String::from_utf8_lossy(&status_line);
+        assert!(
+            ["HTTP/1.1 200", "HTTP/1.1 431"].contains(&&*status_line),
+            "{count}: {status_line}"
+        );
+    }
+}
+
+/// Answers once `all` requests have arrived.
+async fn serve_together(listener: TcpListener, max_streams: u32, all: Arc<Barrier>) {
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         let all = all.clone();
@@ -206,7 +229,7 @@ async fn serve_together(listener: TcpListener, all: Arc<Barrier>) {
         });
         connections.spawn(async move {
             let mut server = auto::Builder::new(TokioExecutor::new());
-            server.http2().max_concurrent_streams(MAX_STREAMS);
+            server.http2().max_concurrent_streams(max_streams);
             drop(server.serve_connection(TokioIo::new(stream), handler).await);
         });
     }
@@ -214,18 +237,25 @@ async fn serve_together(listener: TcpListener, all: Arc<Barrier>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn burst_exceeds_no_stream_limit_of_an_http2_application() {
-    const BURST: usize = 1_000;
+    check_burst(1_000, 100).await;
+}
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn burst_is_repeated_while_an_application_refuses_its_streams() {
+    check_burst(60, 10).await;
+}
+
+async fn check_burst(requests: usize, max_streams: u32) {
     let mut mesh = Mesh::start(&[Service { instances: 1, ..service("http2") }]).await;
     mesh.permit(true).await;
     let address = mesh.route(0, Location::OneZone).applications[0];
     let listener = TcpListener::bind(address).await.unwrap();
     let mut application = JoinSet::new();
-    application.spawn(serve_together(listener, Arc::new(Barrier::new(BURST))));
+    application.spawn(serve_together(listener, max_streams, Arc::new(Barrier::new(requests))));
 
     let mut caller = Caller::connect(&mesh, 0, Location::OneZone, "http2").await;
     let mut responses = JoinSet::new();
-    for _ in 0..BURST {
+    for _ in 0..requests {
         let request = Request::post("http://api/").body(Full::from("question")).unwrap();
         responses.spawn(caller.requests.send_request(request));
     }

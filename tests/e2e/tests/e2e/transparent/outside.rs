@@ -47,6 +47,58 @@ async fn only_declared_destinations_leave_the_mesh() -> Result<()> {
     lab.finish()
 }
 
+/// Follows the guide for an application that has resolved the name of an ExternalService before it joined.
+#[tokio::test]
+async fn restricted_passthrough_spares_an_allowed_cached_address() -> Result<()> {
+    const NAME: &str = "api.example.test";
+
+    require!(Namespaces, Binary("curl"), Binary("dig"), Binary("dnsmasq"));
+    let topology =
+        Topology::new().zone("east", 1).workload("east", Workload::new("web").transparent());
+    let lab = Lab::temporary(topology, Namespaces::new()?).await?;
+    let host = lab.address("remote-east")?;
+    lab.set_resolv_conf("web", &format!("nameserver {host}\n"))?;
+    let _resolver = dnsmasq(&lab, "remote-east", [format!("--address=/{NAME}/{host}")])?;
+    lab.up().await?;
+
+    let args = format!("demo-app --bind {host}:7001 --service a --version a --zone a --instance a");
+    let _server =
+        lab.exec("remote-east", binary()?).args(args.split(' ')).into_command()?.spawn()?;
+    let networking = json!({"address": format!("{NAME}:7001")});
+    let tags = json!({"kuma.io/service": "api"});
+    let external =
+        json!({"type": "ExternalService", "name": "api", "networking": networking, "tags": tags});
+    let matches = json!([{"type": "IP", "value": host, "port": 7001, "protocol": "tcp"}]);
+    let spec = json!({
+        "targetRef": {"kind": "MeshSubset", "tags": {"kuma.io/service": "web"}},
+        "default": {"passthroughMode": "Matched", "appendMatch": matches},
+    });
+    let allowed = json!({"type": "MeshPassthrough", "name": "cached", "spec": spec});
+    let restriction = "networking: {outbound: {passthrough: false}}";
+    lab.apply(&format!("{MTLS_MESH}{restriction}\n---\n{external}\n---\n{allowed}")).await?;
+
+    let cached = format!("{host}:7001");
+    instance(&lab, "web", &cached).await?;
+    lab.cli("delete meshpassthrough cached --yes --wait").ok().await?;
+    assert_refused(&lab, "web", &cached).await?;
+    instance(&lab, "web", &format!("{NAME}:7001")).await?;
+
+    // A proxy that has yet to get its names must not hand out the real address again.
+    let vip = resolve(&lab, "web", NAME).await?;
+    lab.stop("web-dp").await?;
+    let first_answer = async {
+        loop {
+            if let Ok(answer) = dig(&lab, "web", &format!("+short {NAME}")).await {
+                break answer;
+            }
+        }
+    };
+    let (started, answer) = tokio::join!(lab.start("web-dp"), first_answer);
+    started?;
+    assert_eq!(answer, vip.to_string());
+    lab.finish()
+}
+
 #[tokio::test]
 async fn other_ports_of_an_external_service_follow_the_passthrough_settings() -> Result<()> {
     require!(Namespaces, Binary("curl"), Binary("dig"), Binary("dnsmasq"));

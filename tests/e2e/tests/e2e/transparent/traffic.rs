@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::{CURL_RESOLVE_FAILED, assert_refused, instance, resolve};
-use crate::support::{ExecExt as _, wait_eq};
+use crate::support::{ExecExt as _, Frame, wait_eq};
 
 fn permission(service: &str, clients: &[&str]) -> String {
     let target = |name: &str| json!({"kind": "MeshService", "name": name});
@@ -491,12 +491,13 @@ async fn direct_access_works_while_other_proxies_claim_the_address() -> Result<(
     lab.finish()
 }
 
-#[tokio::test]
-async fn direct_access_keeps_an_idle_http_connection() -> Result<()> {
-    /// Longer than an inbound accepts requests on a busy mTLS connection.
-    const IDLE: Duration = Duration::from_secs(40);
+/// A mesh, and a connection that the application `web` has opened to the inbound of `api`.
+struct DirectConnection {
+    lab: Lab,
+    stream: tokio::net::TcpStream,
+}
 
-    require!(Namespaces, Binary("nft"), Binary("curl"));
+async fn connect_directly() -> Result<DirectConnection> {
     let web = Workload::new("web").transparent_with(json!({"directAccessServices": ["api"]}));
     let topology = Topology::new()
         .zone("solo", 1)
@@ -508,7 +509,47 @@ async fn direct_access_keeps_an_idle_http_connection() -> Result<()> {
 
     let stream = lab.network("web")?.enter(|| TcpStream::connect(&address))?;
     stream.set_nonblocking(true)?;
-    let mut stream = tokio::net::TcpStream::from_std(stream)?;
+    Ok(DirectConnection { lab, stream: tokio::net::TcpStream::from_std(stream)? })
+}
+
+/// A caller with a revoked certificate would otherwise keep its access.
+#[tokio::test]
+async fn old_connection_is_denied_if_its_client_ignores_the_goaway() -> Result<()> {
+    const LIFETIME: Duration = Duration::from_secs(35);
+
+    require!(Namespaces, Binary("nft"), Binary("curl"));
+    let DirectConnection { lab, mut stream } = connect_directly().await?;
+    let count = async |filter: &str| {
+        anyhow::Ok(lab.envoy_stats("api", filter).await?.values().sum::<u64>())
+    };
+    let started_at = std::time::Instant::now();
+    stream.write_all(Frame::PREFACE).await?;
+    stream.write_all(&Frame::Settings.encode()).await?;
+
+    let mut ticks = ticker(Duration::from_millis(500));
+    let mut stream_id = 1;
+    while count("rbac.connection_age.denied$").await? == 0 {
+        ensure!(started_at.elapsed() < 3 * LIFETIME, "the connection still accepts requests");
+        stream.write_all(&Frame::Request { stream: stream_id }.encode()).await?;
+        stream_id += 2;
+        ticks.tick().await;
+    }
+
+    ensure!(started_at.elapsed() + Duration::from_secs(1) >= LIFETIME, "it was denied early");
+    wait_eq("the rejected requests", true, async || {
+        Ok(count("^http.localhost_8080.downstream_rq_4xx$").await? > 0)
+    })
+    .await?;
+    lab.finish()
+}
+
+#[tokio::test]
+async fn direct_access_keeps_an_idle_http_connection() -> Result<()> {
+    /// Longer than an inbound accepts requests on a busy mTLS connection.
+    const IDLE: Duration = Duration::from_secs(40);
+
+    require!(Namespaces, Binary("nft"), Binary("curl"));
+    let DirectConnection { lab, mut stream } = connect_directly().await?;
     let request = b"GET / HTTP/1.1\r\nhost: api\r\n\r\n";
     stream.write_all(request).await?;
 

@@ -1,0 +1,86 @@
+//! Responses that a client reads more slowly than the proxies forward them.
+
+use std::time::Duration;
+
+use higuma_e2e::*;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+use crate::support::wait_eq;
+
+const BODY_BYTES: usize = 16 << 20;
+
+/// Makes the server's proxy drain a connection sooner than its age would.
+const SHORT_IDLE_TIMEOUT: &str = "
+type: MeshTimeout
+name: idle
+spec: {rules: [{default: {idleTimeout: 1s}}]}
+";
+
+/// Reads up to the end of a message's headers.
+async fn skip_headers(stream: &mut TcpStream) -> Result<()> {
+    let mut headers = Vec::new();
+    while !headers.ends_with(b"\r\n\r\n") {
+        headers.push(stream.read_u8().await?);
+    }
+    Ok(())
+}
+
+async fn serve_download(listener: TcpListener) -> Result<()> {
+    let (mut stream, _) = listener.accept().await?;
+    skip_headers(&mut stream).await?;
+
+    let headers = format!("HTTP/1.1 200 OK\r\ncontent-length: {BODY_BYTES}\r\n\r\n");
+    stream.write_all(headers.as_bytes()).await?;
+    stream.write_all(&vec![0; BODY_BYTES]).await?;
+    Ok(())
+}
+
+async fn active_requests(lab: &Lab, node: &str, cluster: &str) -> Result<u64> {
+    let stats = lab.envoy_stats(node, &format!("^cluster.{cluster}.upstream_rq_active$")).await?;
+    Ok(stats.values().sum())
+}
+
+#[tokio::test]
+async fn paused_download_outlasts_the_drain_of_its_connection() -> Result<()> {
+    /// Longer than the idle timeout, Envoy's default drain timeout and its delayed close.
+    const PAUSE: Duration = Duration::from_secs(9);
+
+    let topology = Topology::new()
+        .zone("east", 1)
+        .manifests(&[MTLS_MESH, ALLOW_ALL, SHORT_IDLE_TIMEOUT])
+        .workload("east", Workload::new("web").upstream("api"))
+        .workload("east", Workload::new("api").without_app());
+    let lab = Lab::loopback(topology).await?;
+    let mut application = JoinSet::new();
+    application.spawn(serve_download(lab.local("api", port::APP)?.listen()?));
+    wait_eq("the endpoints", 1, async || {
+        Ok(lab.envoy_stats("web", "^cluster.api.membership_healthy$").await?.values().sum::<u64>())
+    })
+    .await?;
+
+    let mut client = lab.upstream("web", "api")?.connect().await?;
+    client.write_all(b"GET / HTTP/1.1\r\nhost: api\r\n\r\n").await?;
+    skip_headers(&mut client).await?;
+
+    // Reads only until the server's proxy has sent everything.
+    let mut chunk = vec![0; 64 << 10];
+    let mut remaining = BODY_BYTES;
+    let is_sending = async || {
+        let stats = lab.envoy_stats("api", "^http.localhost_.*downstream_rq_active$").await?;
+        let pending = lab.envoy_stats("api", "^http2.pending_send_bytes$").await?;
+        anyhow::Ok(stats.values().chain(pending.values()).any(|value| *value > 0))
+    };
+    while is_sending().await? {
+        remaining -= client.read_exact(&mut chunk).await?;
+    }
+
+    consistently(PAUSE, "the caller's proxy holds the end of the response", || async {
+        ensure!(active_requests(&lab, "web", "api").await? == 1);
+        Ok(())
+    })
+    .await?;
+    client.read_exact(&mut vec![0; remaining]).await?;
+    lab.finish()
+}
