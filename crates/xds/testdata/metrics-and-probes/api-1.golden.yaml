@@ -123,7 +123,6 @@ listeners:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
             maxStreamDuration: 30s
-          drainTimeout: 31536000s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true
           httpFilters:
@@ -336,6 +335,7 @@ listeners:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
             maxHeadersCount: 1200
+          delayedCloseTimeout: 0s
           drainTimeout: 31536000s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true

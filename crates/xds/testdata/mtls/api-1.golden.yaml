@@ -87,6 +87,7 @@ listeners:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
             maxHeadersCount: 1200
+          delayedCloseTimeout: 0s
           drainTimeout: 31536000s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true

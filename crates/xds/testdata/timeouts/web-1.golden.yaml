@@ -380,6 +380,7 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 1200s
             maxHeadersCount: 1000
+          delayedCloseTimeout: 0s
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647
