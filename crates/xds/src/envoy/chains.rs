@@ -177,7 +177,7 @@ impl Timeouts {
                 manager.common_http_protocol_options.get_or_insert_default().idle_timeout =
                     duration(Duration::from_millis(idle));
                 manager.request_headers_timeout = duration(Duration::from_millis(headers));
-                lifetime::honor_idle_timeout(&mut manager, Duration::from_millis(idle));
+                lifetime::fit_drain_to_idle_timeout(&mut manager, Duration::from_millis(idle));
                 *config = pack(manager);
             }
         }

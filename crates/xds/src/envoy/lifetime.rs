@@ -28,6 +28,8 @@ const MAX_CONNECTION_SECS: i64 = 30;
 const ENDLESS_DRAIN_SECS: i64 = 365 * 24 * 3600;
 /// The drain of a plaintext connection. Any host can open those, so they must close eventually.
 const LONG_DRAIN: Duration = Duration::from_secs(3600);
+/// Envoy's default.
+const DEFAULT_DRAIN: Duration = Duration::from_secs(5);
 
 /// The filter state with a request's protocol and the age of its connection in milliseconds.
 const AGE_KEY: &str = "higuma.connection_age";
@@ -49,10 +51,18 @@ pub(super) fn drain_slowly(manager: &mut HttpConnectionManager) {
 }
 
 /// Undoes [`drain_slowly`] for a short idle timeout, because an idle HTTP/1.1 connection closes only after its drain.
-pub(super) fn honor_idle_timeout(manager: &mut HttpConnectionManager, idle: Duration) {
-    let is_short = !idle.is_zero() && idle < LONG_DRAIN;
-    if is_short && manager.drain_timeout == duration(LONG_DRAIN) {
-        restore_defaults(manager);
+///
+/// A retained filter chain is derived from the current one, so this also redoes it for a long timeout.
+pub(super) fn fit_drain_to_idle_timeout(manager: &mut HttpConnectionManager, idle: Duration) {
+    if ![duration(LONG_DRAIN), duration(DEFAULT_DRAIN)].contains(&manager.drain_timeout) {
+        return;
+    }
+
+    if idle.is_zero() || idle >= LONG_DRAIN {
+        drain_slowly(manager);
+    } else {
+        manager.drain_timeout = duration(DEFAULT_DRAIN);
+        manager.delayed_close_timeout = None;
     }
 }
 

@@ -74,6 +74,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -159,6 +160,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -282,6 +284,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -362,6 +365,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:

@@ -49,6 +49,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -109,6 +110,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -203,6 +205,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -262,6 +265,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:

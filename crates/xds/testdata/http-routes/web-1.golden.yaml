@@ -76,6 +76,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -161,6 +162,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -245,6 +247,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:

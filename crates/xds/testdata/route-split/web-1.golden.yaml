@@ -75,6 +75,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -160,6 +161,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -279,6 +281,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -368,6 +371,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1

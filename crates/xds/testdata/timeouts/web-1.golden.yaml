@@ -50,6 +50,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -150,6 +151,7 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
+            useOghttp2Codec: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -231,6 +233,7 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 30s
             maxHeadersCount: 1200
+          drainTimeout: 5s
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647

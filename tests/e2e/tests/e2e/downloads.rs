@@ -80,8 +80,8 @@ impl Download {
 
 #[tokio::test]
 async fn paused_download_outlasts_the_drain_of_its_connection() -> Result<()> {
-    /// Longer than the idle timeout, Envoy's default drain timeout and its delayed close.
-    const PAUSE: Duration = Duration::from_secs(9);
+    /// Longer than the idle timeout, plus either the interval and timeout of pings or Envoy's default drain timeout.
+    const PAUSE: Duration = Duration::from_secs(13);
 
     let download = Download::start(&[MTLS_MESH, ALLOW_ALL, SHORT_IDLE_TIMEOUT]).await?;
     let lab = &download.lab;
