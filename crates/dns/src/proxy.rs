@@ -234,12 +234,15 @@ impl DnsProxy {
         }
     }
 
-    /// Returns the response, or `None` if the query must be forwarded.
+    /// Returns the response, or `None` if the query must wait for the table or be forwarded.
     fn answer(&self, query: &[u8]) -> Option<(QueryResult, Vec<u8>)> {
         let request = Message::from_vec(query).ok()?;
         let [question] = &request.queries[..] else { return None };
         let answer = lookup(&self.names.borrow(), question);
         let name = || question.name().to_ascii().trim_end_matches('.').to_ascii_lowercase();
+        if answer == Answer::NotReady && self.started_at.elapsed() < MAX_STARTUP_DELAY {
+            return None;
+        }
         if answer == Answer::NoSuchName {
             let name = name();
             (self.on_unknown)(&name);

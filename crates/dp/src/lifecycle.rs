@@ -4,6 +4,7 @@
 mod agent;
 mod leave;
 mod metrics;
+mod unsent;
 
 use std::convert::Infallible;
 use std::io::PipeWriter;
@@ -492,6 +493,7 @@ impl Proxy {
         while admin.has_http_callers(metrics_port).await != Ok(true)
             || admin.is_idle().await != Ok(true)
             || admin.has_proxy_callers().await != Ok(false)
+            || unsent::has_unsent_data()
         {
             tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
         }

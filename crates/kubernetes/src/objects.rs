@@ -152,11 +152,12 @@ impl Retained for Pod {
         let owner = metadata.owner_references.into_iter().flatten().next();
         let workload = owner.map(|owner| workload(&owner.kind, &owner.name, &labels).to_owned());
         let containers = items(&spec["containers"]).iter().chain(items(&spec["initContainers"]));
-        let has_sidecar = containers.clone().any(|container| container["name"] == SIDECAR);
+        let has_container = |name: &str| containers.clone().any(|it| it["name"] == name);
+        let has_sidecar = has_container(SIDECAR);
+        // A template that was copied from another pod can have the label without the proxy.
         let has_proxy = match labels.get(PROXY_LABEL).map(String::as_str) {
             None | Some("none") => false,
-            Some("ingress" | "egress") => true,
-            // A template that was copied from a pod can have the label without being injected.
+            Some(name @ ("ingress" | "egress")) => has_container(name),
             Some(_) => has_sidecar,
         };
         // A sidecar that has lost its label is not in the mesh, but must not be called in plaintext either.

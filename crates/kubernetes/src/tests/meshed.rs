@@ -160,8 +160,10 @@ fn warns_about_pods_that_missed_their_injection() {
     assert_eq!(warnings("disabled", &plain), []);
 
     let mut labeled = plain.clone();
-    labeled["metadata"]["labels"] = json!({"higuma.io/proxy": "sidecar"});
-    assert_eq!(warnings("enabled", &labeled).len(), 1);
+    for proxy in ["sidecar", "ingress", "egress"] {
+        labeled["metadata"]["labels"] = json!({"higuma.io/proxy": proxy});
+        assert_eq!(warnings("enabled", &labeled).len(), 1, "{proxy}");
+    }
 
     let mut opted_out = plain.clone();
     opted_out["metadata"]["labels"] = json!({"kuma.io/sidecar-injection": "disabled"});

@@ -50,20 +50,16 @@ pub(super) fn drain_slowly(manager: &mut HttpConnectionManager) {
     flush_before_closing(manager);
 }
 
-/// Undoes [`drain_slowly`] for a short idle timeout, because an idle HTTP/1.1 connection closes only after its drain.
+/// Shortens the drain of [`drain_slowly`] for a short idle timeout, because an idle HTTP/1.1 connection closes only after its drain.
 ///
-/// A retained filter chain is derived from the current one, so this also redoes it for a long timeout.
+/// A retained filter chain is derived from the current one, so this also extends it again for a long one.
 pub(super) fn fit_drain_to_idle_timeout(manager: &mut HttpConnectionManager, idle: Duration) {
     if ![duration(LONG_DRAIN), duration(DEFAULT_DRAIN)].contains(&manager.drain_timeout) {
         return;
     }
 
-    if idle.is_zero() || idle >= LONG_DRAIN {
-        drain_slowly(manager);
-    } else {
-        manager.drain_timeout = duration(DEFAULT_DRAIN);
-        manager.delayed_close_timeout = None;
-    }
+    let is_short = !idle.is_zero() && idle < LONG_DRAIN;
+    manager.drain_timeout = duration(if is_short { DEFAULT_DRAIN } else { LONG_DRAIN });
 }
 
 pub(super) fn restore_defaults(manager: &mut HttpConnectionManager) {

@@ -233,6 +233,7 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 30s
             maxHeadersCount: 1200
+          delayedCloseTimeout: 0s
           drainTimeout: 5s
           http2ProtocolOptions:
             allowConnect: true
