@@ -425,6 +425,25 @@
     remedy: Declare the port's protocol as `tcp`.
     remedied: count_connections raw.$DOMAIN:8081
 
+- name: server-closes-idle-connection
+  pace: once
+  setup: |
+    wait_for_close() { # host, port
+        {
+            printf '%s\r\n' 'GET /close HTTP/1.1' 'Host: web' '' >&3
+            if timeout 10 cat <&3 >/dev/null; then echo closed; else echo open; fi
+        } 3<>/dev/tcp/$1/$2
+    }
+  call: wait_for_close web.$DOMAIN 8080
+  expect: closed
+  difference:
+    description: >-
+      A caller's HTTP connection stays open when the application closes its own. **So a caller without a proxy gets a 503 on an idle connection to an
+      application that has begun to shut down,** instead of connecting to another instance. In a pod, that affects connections that were idle throughout its `preStop` hook.
+    output: open
+    remedy: Declare the port's protocol as `tcp` while it has such callers, or have them retry the status 503.
+    remedied: wait_for_close raw.$DOMAIN 8081
+
 - name: malformed-response
   call: or_failed http --fail sloppy.$DOMAIN:7004
   expect: hello
