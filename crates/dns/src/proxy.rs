@@ -214,7 +214,8 @@ impl DnsProxy {
                 drop(socket.send_to(response, client).await);
                 continue;
             }
-            if let Some((result, response)) = self.answer(query) {
+            let is_early = self.is_early(query);
+            if !is_early && let Some((result, response)) = self.answer(query) {
                 cache.insert(query, result, &response);
                 drop(socket.send_to(&response, client).await);
                 continue;
@@ -227,22 +228,24 @@ impl DnsProxy {
             let socket = socket.clone();
             let query = query.to_vec();
             forwards.spawn(async move {
-                let response = proxy.relay(&query, Transport::Udp).await;
+                let response = if is_early {
+                    proxy.wait_for_table().await;
+                    proxy.answer_or_forward(&query, Transport::Udp).await
+                } else {
+                    proxy.forward(&query, Transport::Udp).await
+                };
                 // The client retries if the response is lost.
                 drop(socket.send_to(&response, client).await);
             });
         }
     }
 
-    /// Returns the response, or `None` if the query must wait for the table or be forwarded.
+    /// Returns the response, or `None` if the query must be forwarded.
     fn answer(&self, query: &[u8]) -> Option<(QueryResult, Vec<u8>)> {
         let request = Message::from_vec(query).ok()?;
         let [question] = &request.queries[..] else { return None };
         let answer = lookup(&self.names.borrow(), question);
         let name = || question.name().to_ascii().trim_end_matches('.').to_ascii_lowercase();
-        if answer == Answer::NotReady && self.started_at.elapsed() < MAX_STARTUP_DELAY {
-            return None;
-        }
         if answer == Answer::NoSuchName {
             let name = name();
             (self.on_unknown)(&name);
@@ -293,19 +296,25 @@ impl DnsProxy {
         Message::from_vec(query).map(|request| self.encode(request, reply)).unwrap_or_default()
     }
 
-    /// Forwards a query, unless a table that is about to arrive has its name.
-    async fn relay(&self, query: &[u8], transport: Transport) -> Vec<u8> {
+    /// Returns whether a query must wait for the table, which may have its name.
+    fn is_early(&self, query: &[u8]) -> bool {
         let is_unloaded = self.names.borrow().is_unloaded();
-        if is_unloaded && !self.is_for_control_plane(query) {
-            let mut names = self.names.clone();
-            let loaded = names.wait_for(|names| !names.is_unloaded());
-            drop(timeout_at(self.started_at + MAX_STARTUP_DELAY, loaded).await);
+        is_unloaded
+            && self.started_at.elapsed() < MAX_STARTUP_DELAY
+            && !self.is_for_control_plane(query)
+    }
 
-            if let Some((_, response)) = self.answer(query) {
-                return response;
-            }
+    async fn wait_for_table(&self) {
+        let mut names = self.names.clone();
+        let loaded = names.wait_for(|names| !names.is_unloaded());
+        drop(timeout_at(self.started_at + MAX_STARTUP_DELAY, loaded).await);
+    }
+
+    async fn answer_or_forward(&self, query: &[u8], transport: Transport) -> Vec<u8> {
+        match self.answer(query) {
+            Some((_, response)) => response,
+            None => self.forward(query, transport).await,
         }
-        self.forward(query, transport).await
     }
 
     /// Also matches a name with a search domain.
@@ -362,10 +371,10 @@ impl tcp::Responder for DnsProxy {
         if !is_query(&query) {
             return Err(CloseReason::InvalidQuery);
         }
-        Ok(match self.answer(&query) {
-            Some((_, response)) => response,
-            None => self.relay(&query, Transport::Tcp).await,
-        })
+        if self.is_early(&query) {
+            self.wait_for_table().await;
+        }
+        Ok(self.answer_or_forward(&query, Transport::Tcp).await)
     }
 }
 

@@ -24,9 +24,9 @@ use crate::proxy::ListenerRevision;
 
 /// After this a connection asks its client to reconnect, while its open streams continue. Proxies reconnect sooner anyway.
 const MAX_CONNECTION_SECS: i64 = 30;
-/// Longer than any stream.
-const ENDLESS_DRAIN_SECS: i64 = 365 * 24 * 3600;
-/// The drain of a plaintext connection. Any host can open those, so they must close eventually.
+/// The drain of an mTLS connection, which outlasts nearly every stream. An idle HTTP/1.1 connection closes only after it.
+const MTLS_DRAIN_SECS: i64 = 24 * 3600;
+/// The drain of a plaintext connection. Any host can open those, so they close sooner.
 const LONG_DRAIN: Duration = Duration::from_secs(3600);
 /// Envoy's default.
 const DEFAULT_DRAIN: Duration = Duration::from_secs(5);
@@ -85,7 +85,7 @@ pub(super) fn limit_age(
 
     // Older Envoys cannot format the age of a connection.
     if authorization.enforcement.checks_handshake() {
-        manager.drain_timeout = seconds(ENDLESS_DRAIN_SECS);
+        manager.drain_timeout = seconds(MTLS_DRAIN_SECS);
         flush_before_closing(manager);
         manager.http_filters.splice(..0, [record_age(), deny_expired()]);
     }

@@ -88,7 +88,7 @@ listeners:
             maxConnectionDuration: 30s
             maxHeadersCount: 1200
           delayedCloseTimeout: 0s
-          drainTimeout: 31536000s
+          drainTimeout: 86400s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true
           http2ProtocolOptions:
