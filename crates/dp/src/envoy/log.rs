@@ -14,14 +14,6 @@ const TAIL_LINES: usize = 20;
 /// Longer lines are split. Envoy's longest lines quote a rejected configuration.
 const MAX_LINE_BYTES: u64 = 16 << 10;
 
-/// The starts of the warnings about Higuma's own settings (`docs/reference/envoy-defaults.md`).
-const EXPECTED_WARNINGS: [&str; 2] = [
-    // The number of open files limits connections instead.
-    "There is no configured limit to the number of allowed active",
-    // Envoy repeats this for each cluster.
-    "field 'envoy.config.core.v3.Http2ProtocolOptions.use_oghttp2_codec' is marked as work-in-progress",
-];
-
 /// The last log lines, shared between the reader task and the exit report.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tail(Arc<Mutex<VecDeque<String>>>);
@@ -108,7 +100,10 @@ fn emit(line: &Line<'_>) {
     let Line { level, component, message } = line;
     match *level {
         "trace" => tracing::trace!(target: "envoy", component, "{message}"),
-        _ if EXPECTED_WARNINGS.iter().any(|start| message.starts_with(start)) => {
+        // The number of open files limits connections. Envoy warns about that at every start.
+        _ if message
+            .starts_with("There is no configured limit to the number of allowed active") =>
+        {
             tracing::debug!(target: "envoy", component, "{message}");
         }
         "debug" => tracing::debug!(target: "envoy", component, "{message}"),

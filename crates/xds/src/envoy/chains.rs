@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::message::{duration, pack};
 use super::permitted::{self, Permitted};
-use super::{fallback, lifetime, matcher};
+use super::{fallback, matcher};
 use crate::config::{Encoded, References};
 use crate::plan::{ListenerPlan, UnmeshedAccess};
 
@@ -177,7 +177,6 @@ impl Timeouts {
                 manager.common_http_protocol_options.get_or_insert_default().idle_timeout =
                     duration(Duration::from_millis(idle));
                 manager.request_headers_timeout = duration(Duration::from_millis(headers));
-                lifetime::fit_drain_to_idle_timeout(&mut manager, Duration::from_millis(idle));
                 *config = pack(manager);
             }
         }

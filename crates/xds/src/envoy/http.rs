@@ -49,25 +49,17 @@ pub(super) fn manager(
             manager.local_reply_config = Some(mark_undelivered());
             manager.access_log = vec![failures::http_inbound()];
             manager.http_filters.splice(..0, limits::filters().chain([drain_after_undelivered()]));
+            if revision >= ListenerRevision::V2 {
+                accept_added_headers(&mut manager);
+            }
         }
         Direction::Outbound => manager.access_log = vec![failures::http_outbound()],
-    }
-    if revision >= ListenerRevision::V2 {
-        match direction {
-            Direction::Inbound => {
-                accept_added_headers(&mut manager);
-                if mtls.is_none() {
-                    lifetime::drain_slowly(&mut manager);
-                }
-            }
-            Direction::Outbound => lifetime::flush_before_closing(&mut manager),
-        }
     }
     manager.access_log.extend(plan.logs.iter().map(access_log::http));
     manager.tracing =
         plan.tracing.as_ref().map(|(tracing, service)| tracing::config(tracing, service));
     if let Some(authorization) = mtls {
-        lifetime::limit_age(&mut manager, authorization, revision);
+        lifetime::limit(&mut manager, authorization, revision);
         let deny = Rbac { rules: Some(rbac::deny_all()), ..Default::default() };
         manager.http_filters.insert(0, http_filter(RBAC_FILTER, pack(deny)));
         let forward = hcm::http_connection_manager::ForwardClientCertDetails::SanitizeSet;
@@ -108,7 +100,6 @@ fn limit_to_monitoring(manager: &mut hcm::HttpConnectionManager) {
 /// Also discards the responses that a client does not read. The agent limits their rate, so this bounds their memory.
 pub(super) fn limit_to_scrapes(manager: &mut hcm::HttpConnectionManager) {
     limit_to_monitoring(manager);
-    lifetime::restore_defaults(manager);
     // HTTP/2 would multiply what a connection holds, and scrapers do not need it.
     manager.codec_type = hcm::http_connection_manager::CodecType::Http1.into();
     manager.http2_protocol_options = None;
@@ -129,15 +120,11 @@ pub(super) fn probes(route: &str) -> Filter {
 pub(super) fn fixed(routes: RouteConfiguration, revision: ListenerRevision) -> Filter {
     let route_specifier =
         Some(hcm::http_connection_manager::RouteSpecifier::RouteConfig(routes.clone()));
-    let mut manager = hcm::HttpConnectionManager {
+    network_filter(hcm::HttpConnectionManager {
         route_specifier,
         http2_protocol_options: Some(protocol::http2_server(revision)),
         ..base("", &routes.name, "unknown")
-    };
-    if revision >= ListenerRevision::V2 {
-        lifetime::flush_before_closing(&mut manager);
-    }
-    network_filter(manager)
+    })
 }
 
 /// Marks the local reply that an inbound sends when it cannot connect to the application.

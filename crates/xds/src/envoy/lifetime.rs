@@ -1,9 +1,8 @@
-//! The end of a client's HTTP connection, which must not cut off a response that the client reads slowly.
+//! The lifetime of an HTTP connection with mTLS.
 //!
-//! Envoy's defaults do that in two ways. When it closes a connection, it discards what it cannot write within a second.
-//! And when its server closes an HTTP/2 connection, it discards the responses that it has yet to pass on.
-
-use std::time::Duration;
+//! Certificates are verified only in the handshake, so a connection must stop accepting requests after a while. But the
+//! server's proxy must not be the one that closes it. The caller's proxy would discard the responses that it has
+//! received in full, and that its application has yet to read.
 
 use envoy_types::pb::envoy::config::rbac::v3 as rbac;
 use envoy_types::pb::envoy::extensions::filters::common::set_filter_state::v3::FilterStateValue;
@@ -18,18 +17,14 @@ use envoy_types::pb::envoy::extensions::filters::network::http_connection_manage
 use envoy_types::pb::envoy::r#type::matcher::v3::{FilterStateMatcher, filter_state_matcher};
 
 use super::http::http_filter;
-use super::message::{duration, pack, regex, seconds, text_format};
+use super::message::{pack, regex, seconds, text_format};
 use crate::plan::Authorization;
 use crate::proxy::ListenerRevision;
 
 /// After this a connection asks its client to reconnect, while its open streams continue. Proxies reconnect sooner anyway.
 const MAX_CONNECTION_SECS: i64 = 30;
-/// The drain of an mTLS connection, which outlasts nearly every stream. An idle HTTP/1.1 connection closes only after it.
-const MTLS_DRAIN_SECS: i64 = 24 * 3600;
-/// The drain of a plaintext connection. Any host can open those, so they close sooner.
-const LONG_DRAIN: Duration = Duration::from_secs(3600);
-/// Envoy's default.
-const DEFAULT_DRAIN: Duration = Duration::from_secs(5);
+/// Outlasts nearly every stream. An idle HTTP/1.1 connection closes only after it.
+const DRAIN_SECS: i64 = 24 * 3600;
 
 /// The filter state with a request's protocol and the age of its connection in milliseconds.
 const AGE_KEY: &str = "higuma.connection_age";
@@ -38,38 +33,8 @@ const AGE_FORMAT: &str = "%PROTOCOL% %COMMON_DURATION(DS_CX_BEG:DS_RX_BEG:ms)%";
 /// after its next response.
 const EXPIRED_AGE: &str = "HTTP/2 (3[5-9]|[4-9][0-9]|[0-9]{3,})[0-9]{3}";
 
-/// Makes a connection that is being closed wait until its client has read everything. Envoy has one setting for that wait
-/// and for lingering after it, so the connection then closes at once.
-pub(super) fn flush_before_closing(manager: &mut HttpConnectionManager) {
-    manager.delayed_close_timeout = seconds(0);
-}
-
-/// Lets the client of a plaintext inbound close a connection that is draining.
-pub(super) fn drain_slowly(manager: &mut HttpConnectionManager) {
-    manager.drain_timeout = duration(LONG_DRAIN);
-    flush_before_closing(manager);
-}
-
-/// Shortens the drain of [`drain_slowly`] for a short idle timeout, because an idle HTTP/1.1 connection closes only after its drain.
-///
-/// A retained filter chain is derived from the current one, so this also extends it again for a long one.
-pub(super) fn fit_drain_to_idle_timeout(manager: &mut HttpConnectionManager, idle: Duration) {
-    if ![duration(LONG_DRAIN), duration(DEFAULT_DRAIN)].contains(&manager.drain_timeout) {
-        return;
-    }
-
-    let is_short = !idle.is_zero() && idle < LONG_DRAIN;
-    manager.drain_timeout = duration(if is_short { DEFAULT_DRAIN } else { LONG_DRAIN });
-}
-
-pub(super) fn restore_defaults(manager: &mut HttpConnectionManager) {
-    manager.drain_timeout = None;
-    manager.delayed_close_timeout = None;
-}
-
-/// Bounds how long an mTLS connection can be used for new requests, because its certificate is verified only in the
-/// handshake. Its client closes it.
-pub(super) fn limit_age(
+/// Bounds how long a connection, and so a revoked certificate, can be used for new requests.
+pub(super) fn limit(
     manager: &mut HttpConnectionManager,
     authorization: &Authorization,
     revision: ListenerRevision,
@@ -85,8 +50,7 @@ pub(super) fn limit_age(
 
     // Older Envoys cannot format the age of a connection.
     if authorization.enforcement.checks_handshake() {
-        manager.drain_timeout = seconds(MTLS_DRAIN_SECS);
-        flush_before_closing(manager);
+        manager.drain_timeout = seconds(DRAIN_SECS);
         manager.http_filters.splice(..0, [record_age(), deny_expired()]);
     }
 }

@@ -102,19 +102,15 @@ pub(super) fn http2_server(revision: ListenerRevision) -> pb::Http2ProtocolOptio
 
 /// Returns HTTP/2 client options, with pings to detect a dead peer.
 ///
-/// After a GOAWAY, the codec nghttp2 sends no pings once it has received its last response. Envoy would wait for their
-/// replies, close the connection, and discard what the application has yet to read. So this selects oghttp2.
+/// After a GOAWAY and its last response, nghttp2 sends no more pings, so their timeout closes the connection. The codec
+/// oghttp2 does send them, but in Envoy 1.40 the server of a mirror can crash it.
 pub(super) fn http2_client() -> pb::Http2ProtocolOptions {
     let pings = pb::KeepaliveSettings {
         interval: seconds(PING_INTERVAL_SECS),
         timeout: seconds(PING_TIMEOUT_SECS),
         ..Default::default()
     };
-    pb::Http2ProtocolOptions {
-        connection_keepalive: Some(pings),
-        use_oghttp2_codec: boolean(true),
-        ..http2()
-    }
+    pb::Http2ProtocolOptions { connection_keepalive: Some(pings), ..http2() }
 }
 
 /// Returns the options shared by all HTTP versions.

@@ -74,7 +74,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -338,7 +337,6 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 3600s
             maxHeadersCount: 1000
-          delayedCloseTimeout: 0s
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647

@@ -53,7 +53,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1

@@ -74,7 +74,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -159,7 +158,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -245,7 +243,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -365,7 +362,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -450,7 +446,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -574,7 +569,6 @@ listeners:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
             maxHeadersCount: 1200
-          delayedCloseTimeout: 0s
           drainTimeout: 86400s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true
@@ -789,7 +783,6 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 3600s
             maxHeadersCount: 1000
-          delayedCloseTimeout: 0s
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647
@@ -901,7 +894,6 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 3600s
             maxHeadersCount: 1000
-          delayedCloseTimeout: 0s
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647
@@ -1013,7 +1005,6 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 3600s
             maxHeadersCount: 1000
-          delayedCloseTimeout: 0s
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647
@@ -1125,7 +1116,6 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 3600s
             maxHeadersCount: 1000
-          delayedCloseTimeout: 0s
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647
@@ -1237,7 +1227,6 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 3600s
             maxHeadersCount: 1000
-          delayedCloseTimeout: 0s
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647

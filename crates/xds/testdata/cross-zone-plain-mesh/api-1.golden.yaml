@@ -85,8 +85,6 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 7200s
             maxHeadersCount: 1200
-          delayedCloseTimeout: 0s
-          drainTimeout: 3600s
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647

@@ -76,7 +76,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -162,7 +161,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -247,7 +245,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -458,7 +455,6 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 3600s
             maxHeadersCount: 1000
-          delayedCloseTimeout: 0s
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647

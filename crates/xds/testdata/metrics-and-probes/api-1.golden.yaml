@@ -123,6 +123,7 @@ listeners:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
             maxStreamDuration: 30s
+          drainTimeout: 86400s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true
           httpFilters:
@@ -335,7 +336,6 @@ listeners:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
             maxHeadersCount: 1200
-          delayedCloseTimeout: 0s
           drainTimeout: 86400s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true

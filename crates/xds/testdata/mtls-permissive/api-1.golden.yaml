@@ -138,7 +138,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -349,7 +348,6 @@ listeners:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
             maxHeadersCount: 1200
-          delayedCloseTimeout: 0s
           drainTimeout: 86400s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true
@@ -546,8 +544,6 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 7200s
             maxHeadersCount: 1200
-          delayedCloseTimeout: 0s
-          drainTimeout: 3600s
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647

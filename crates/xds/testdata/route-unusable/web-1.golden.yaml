@@ -78,7 +78,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -202,7 +201,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -286,7 +284,6 @@ listeners:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
             maxHeadersCount: 1200
-          delayedCloseTimeout: 0s
           drainTimeout: 86400s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true
@@ -501,7 +498,6 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 3600s
             maxHeadersCount: 1000
-          delayedCloseTimeout: 0s
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647

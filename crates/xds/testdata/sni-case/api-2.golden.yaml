@@ -87,7 +87,6 @@ listeners:
             idleTimeout: 7200s
             maxConnectionDuration: 30s
             maxHeadersCount: 1200
-          delayedCloseTimeout: 0s
           drainTimeout: 86400s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true

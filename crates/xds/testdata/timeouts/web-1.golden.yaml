@@ -50,7 +50,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
         outlierDetection:
           errorMatcher:
             notMatch:
@@ -151,7 +150,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -233,8 +231,6 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 30s
             maxHeadersCount: 1200
-          delayedCloseTimeout: 0s
-          drainTimeout: 5s
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647
@@ -384,7 +380,6 @@ listeners:
           commonHttpProtocolOptions:
             idleTimeout: 1200s
             maxHeadersCount: 1000
-          delayedCloseTimeout: 0s
           http2ProtocolOptions:
             allowConnect: true
             initialConnectionWindowSize: 2147483647

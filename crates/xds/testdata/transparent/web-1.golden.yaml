@@ -79,7 +79,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -164,7 +163,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1

@@ -78,7 +78,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -188,7 +187,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
@@ -273,7 +271,6 @@ clusters:
             maxOutboundControlFrames: 5000
             maxOutboundFrames: 1000000
             overrideStreamErrorOnInvalidHttpMessage: true
-            useOghttp2Codec: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1
