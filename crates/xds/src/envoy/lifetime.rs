@@ -1,37 +1,34 @@
 //! The lifetime of an HTTP connection with mTLS.
 //!
-//! Certificates are verified only in the handshake, so a connection must stop accepting requests after a while. But the
-//! server's proxy must not be the one that closes it. The caller's proxy would discard the responses that it has
-//! received in full, and that its application has yet to read.
+//! Certificates are verified only in the handshake, so a connection must stop accepting requests after a while. But a
+//! GOAWAY makes the caller's proxy close the connection soon after its last response, and discard what its application
+//! has yet to read. So only a late request starts a drain. Proxies send none, because they reconnect sooner.
 
-use envoy_types::pb::envoy::config::rbac::v3 as rbac;
 use envoy_types::pb::envoy::extensions::filters::common::set_filter_state::v3::FilterStateValue;
 use envoy_types::pb::envoy::extensions::filters::common::set_filter_state::v3::filter_state_value::{
     Key, Value,
 };
-use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::Rbac;
+use envoy_types::pb::envoy::extensions::filters::http::lua::v3::Lua;
 use envoy_types::pb::envoy::extensions::filters::http::set_filter_state::v3::Config as SetFilterState;
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::{
     HttpConnectionManager, HttpFilter,
 };
-use envoy_types::pb::envoy::r#type::matcher::v3::{FilterStateMatcher, filter_state_matcher};
 
 use super::http::http_filter;
-use super::message::{pack, regex, seconds, text_format};
+use super::message::{inline_text, pack, seconds, text_format};
 use crate::plan::Authorization;
 use crate::proxy::ListenerRevision;
 
-/// After this a connection asks its client to reconnect, while its open streams continue. Proxies reconnect sooner anyway.
-const MAX_CONNECTION_SECS: i64 = 30;
-/// Outlasts nearly every stream. An idle HTTP/1.1 connection closes only after it.
-const DRAIN_SECS: i64 = 24 * 3600;
+/// The age from which a connection asks its client to reconnect, while its open streams continue.
+const RECONNECT_AGE_SECS: i64 = 30;
+/// Drains a connection whose client has sent no late request, or has cancelled each one before its response.
+const MAX_AGE_SECS: i64 = 24 * 3600;
+/// How long a drain accepts requests and leaves the connection open. It covers the default grace period of a pod.
+const DRAIN_SECS: i64 = 30;
 
-/// The filter state with a request's protocol and the age of its connection in milliseconds.
+/// The filter state with the age of a request's connection, in milliseconds.
 const AGE_KEY: &str = "higuma.connection_age";
-const AGE_FORMAT: &str = "%PROTOCOL% %COMMON_DURATION(DS_CX_BEG:DS_RX_BEG:ms)%";
-/// 35 seconds or more, which leaves the client Envoy's usual time to receive the GOAWAY. An HTTP/1.1 connection closes
-/// after its next response.
-const EXPIRED_AGE: &str = "HTTP/2 (3[5-9]|[4-9][0-9]|[0-9]{3,})[0-9]{3}";
+const AGE_FORMAT: &str = "%COMMON_DURATION(DS_CX_BEG:DS_RX_BEG:ms)%";
 
 /// Bounds how long a connection, and so a revoked certificate, can be used for new requests.
 pub(super) fn limit(
@@ -39,19 +36,18 @@ pub(super) fn limit(
     authorization: &Authorization,
     revision: ListenerRevision,
 ) {
-    let options = manager.common_http_protocol_options.get_or_insert_default();
-    options.max_connection_duration = seconds(MAX_CONNECTION_SECS);
-    if revision < ListenerRevision::V2 {
-        return;
-    }
-
     // With direct access, the client is an application. Closing its idle connection would race with its next request.
-    manager.http1_safe_max_connection_duration = true;
+    manager.http1_safe_max_connection_duration = revision >= ListenerRevision::V2;
 
     // Older Envoys cannot format the age of a connection.
-    if authorization.enforcement.checks_handshake() {
+    let knows_age = authorization.enforcement.checks_handshake();
+    let options = manager.common_http_protocol_options.get_or_insert_default();
+    if revision >= ListenerRevision::V2 && knows_age {
+        options.max_connection_duration = seconds(MAX_AGE_SECS);
         manager.drain_timeout = seconds(DRAIN_SECS);
-        manager.http_filters.splice(..0, [record_age(), deny_expired()]);
+        manager.http_filters.splice(..0, [record_age(), drain_after_late_request()]);
+    } else {
+        options.max_connection_duration = seconds(RECONNECT_AGE_SECS);
     }
 }
 
@@ -66,22 +62,16 @@ fn record_age() -> HttpFilter {
     http_filter("envoy.filters.http.set_filter_state", pack(config))
 }
 
-/// Denies the requests of a client that ignores the GOAWAY.
-fn deny_expired() -> HttpFilter {
-    let is_expired = FilterStateMatcher {
-        key: AGE_KEY.to_owned(),
-        matcher: Some(filter_state_matcher::Matcher::StringMatch(regex(EXPIRED_AGE.to_owned()))),
-    };
-    let principal =
-        rbac::Principal { identifier: Some(rbac::principal::Identifier::FilterState(is_expired)) };
-    let rules =
-        super::rbac::policy(rbac::rbac::Action::Deny, "expired-connection", vec![principal]);
-
-    // The prefix keeps it out of the statistics of permissions.
-    let config = Rbac {
-        rules: Some(rules),
-        rules_stat_prefix: "connection_age".to_owned(),
-        ..Default::default()
-    };
-    http_filter("higuma.filters.http.connection_age", pack(config))
+fn drain_after_late_request() -> HttpFilter {
+    let code = format!(
+        r#"function envoy_on_request(request)
+  local info = request:streamInfo()
+  if tonumber(info:filterState():get("{AGE_KEY}")) >= {RECONNECT_AGE_SECS} * 1000 then
+    info:drainConnectionUponCompletion()
+  end
+end
+"#
+    );
+    let lua = Lua { default_source_code: Some(inline_text(code)), ..Default::default() };
+    http_filter("higuma.filters.http.connection_age", pack(lua))
 }

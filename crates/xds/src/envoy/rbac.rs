@@ -73,11 +73,7 @@ fn principals(mesh: &str, sets: &[ClientSet<'_>]) -> Vec<pb::Principal> {
 }
 
 /// Builds rules with a single policy, because a map with several has no deterministic encoding.
-pub(super) fn policy(
-    action: pb::rbac::Action,
-    name: &str,
-    principals: Vec<pb::Principal>,
-) -> pb::Rbac {
+fn policy(action: pb::rbac::Action, name: &str, principals: Vec<pb::Principal>) -> pb::Rbac {
     let anything = pb::Permission { rule: Some(pb::permission::Rule::Any(true)) };
     let policy = pb::Policy { permissions: vec![anything], principals, ..Default::default() };
     pb::Rbac {

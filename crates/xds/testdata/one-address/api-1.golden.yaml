@@ -85,9 +85,9 @@ listeners:
                     [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
           commonHttpProtocolOptions:
             idleTimeout: 7200s
-            maxConnectionDuration: 30s
+            maxConnectionDuration: 86400s
             maxHeadersCount: 1200
-          drainTimeout: 86400s
+          drainTimeout: 30s
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true
           http2ProtocolOptions:
@@ -113,24 +113,19 @@ listeners:
               - factoryKey: envoy.string
                 formatString:
                   textFormatSource:
-                    inlineString: "%PROTOCOL% %COMMON_DURATION(DS_CX_BEG:DS_RX_BEG:ms)%"
+                    inlineString: "%COMMON_DURATION(DS_CX_BEG:DS_RX_BEG:ms)%"
                 objectKey: higuma.connection_age
           - name: higuma.filters.http.connection_age
             typedConfig:
-              "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC
-              rules:
-                action: DENY
-                policies:
-                  expired-connection:
-                    permissions:
-                    - any: true
-                    principals:
-                    - filterState:
-                        key: higuma.connection_age
-                        stringMatch:
-                          safeRegex:
-                            regex: HTTP/2 (3[5-9]|[4-9][0-9]|[0-9]{3,})[0-9]{3}
-              rulesStatPrefix: connection_age
+              "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
+              defaultSourceCode:
+                inlineString: |
+                  function envoy_on_request(request)
+                    local info = request:streamInfo()
+                    if tonumber(info:filterState():get("higuma.connection_age")) >= 30 * 1000 then
+                      info:drainConnectionUponCompletion()
+                    end
+                  end
           - disabled: true
             name: envoy.filters.http.local_ratelimit
             typedConfig:

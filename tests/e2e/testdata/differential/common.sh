@@ -8,6 +8,8 @@ REFUSING=${OUTSIDE%.*}.201
 EXCLUDED=${OUTSIDE%.*}.202
 # A further address of the VM with the callers.
 SECONDARY=${OUTSIDE%.*}.203
+# More than the kernel and two proxies buffer together.
+HUGE_BYTES=24000000
 
 await() { # command...
     local deadline=$((SECONDS + 240))
@@ -53,6 +55,7 @@ is_listening() { # ports...
 serve_http() {
     mkdir -p /run/nginx
     seq 200000 >/run/nginx/large
+    truncate -s "$HUGE_BYTES" /run/nginx/huge
     nginx -e stderr -p /run/nginx -c "$DATA/nginx.conf" &
 }
 
@@ -95,6 +98,7 @@ serve_applications() {
     for port in 7006 7007; do
         socat "TCP-LISTEN:$port,fork,backlog=64" EXEC:"bash $DATA/send-and-close.sh",nofork &
     done
+    socat TCP-LISTEN:7010,fork,backlog=64 EXEC:"bash $DATA/abort-response.sh" &
     mkdir /run/mariadb
     mariadbd --no-defaults --user root --datadir /run/mariadb --socket /run/mariadb/socket \
         --skip-grant-tables --skip-name-resolve --skip-innodb --default-storage-engine MyISAM &
@@ -108,7 +112,7 @@ wait_for_applications() {
     await is_listening 53 6379 7000 7002 8080 8090
     has_all_rows || return 0
 
-    await is_listening 3306 7003 7004 7005 7006 7007 8443
+    await is_listening 3306 7003 7004 7005 7006 7007 7010 8443
     await etcdctl put first 1
     await psql -h 127.0.0.1 -c ''
 }
@@ -157,6 +161,14 @@ lookup() {
 # Prints one word for any failure, whose details depend on timing.
 or_failed() { # command...
     "$@" 2>/dev/null || echo failed
+}
+
+# Copies its input in parts, and pauses for more than a second after each.
+read_with_pauses() {
+    for _ in {1..8}; do
+        dd bs=$((HUGE_BYTES / 8)) count=1 iflag=fullblock 2>/dev/null
+        sleep 1.5
+    done
 }
 
 # Sends PING on descriptor 3. It starts no process, so it can be called often.

@@ -498,6 +498,58 @@
       port's protocol as `tcp`.
     remedied: receive push-tcp.$DOMAIN 7007
 
+- name: slow-download-before-a-close
+  pace: once
+  setup: |
+    download() { # URL, flags...
+        local received
+        received=$(http "$@" 2>/dev/null | read_with_pauses | wc -c)
+        if [ "$received" -eq "$HUGE_BYTES" ]; then echo all; else echo some; fi
+    }
+  call: "download web.$DOMAIN:8080/huge --header 'Connection: close'"
+  expect: all
+  difference:
+    description: >-
+      **A response to HTTP/1.0 or to `Connection: close`, which Python's `urllib` sends, can lose its end if its client reads slowly.** Envoy closes
+      such a connection once it has been unable to write for 1 s. That takes a response of several megabytes, and a client that pauses or reads less than about 1 MB/s.
+    output: some
+    remedy: Use a client that keeps its connections alive, or declare the port's protocol as `tcp`.
+    remedied: download web.$DOMAIN:8080/huge
+
+- name: slow-stream-from-a-closing-server
+  pace: once
+  setup: |
+    download() { # host and port
+        local received
+        received=$(http --http2-prior-knowledge "$1/huge" 2>/dev/null | read_with_pauses | wc -c)
+        if [ "$received" -eq "$HUGE_BYTES" ]; then echo all; else echo some; fi
+    }
+  call: download closing.$DOMAIN:7008
+  expect: all
+  difference:
+    description: >-
+      **A client that is several megabytes behind loses the end of its stream if an HTTP/2 server closes its connection after sending it,** as
+      gRPC does in a graceful stop or at its maximum connection age. So does a proxy that drains. Envoy discards what it has received but not yet passed on. The client gets an error.
+    output: some
+    remedy: Have the client resume the stream, or declare the port's protocol as `tcp`.
+    remedied: download closing-tcp.$DOMAIN:7009
+
+- name: aborted-response-to-http-1.0
+  pace: once
+  setup: |
+    fetch() { # flags...
+        if http "$@" "aborting.$DOMAIN:7010" &>/dev/null; then echo complete; else echo failed; fi
+    }
+  call: fetch --http1.0
+  expect: failed
+  difference:
+    description: >-
+      **A response without a length looks complete to an HTTP/1.0 client even if it is cut off,** because Envoy closes that client's connection
+      instead of resetting it. nginx is such a client by default.
+    output: complete
+    remedy: Use HTTP/1.1, in nginx with `proxy_http_version 1.1`.
+    remedied: fetch --http1.1
+
 - name: server-closes-with-unread-data
   pace: once
   setup: |

@@ -11,7 +11,7 @@ use crate::support::wait_eq;
 
 const BODY_BYTES: usize = 16 << 20;
 
-/// Makes the server's proxy drain a connection sooner than its age would.
+/// Makes the server's proxy drain a connection after its last response.
 const SHORT_IDLE_TIMEOUT: &str = "
 type: MeshTimeout
 name: idle
@@ -59,14 +59,11 @@ async fn active_requests(lab: &Lab, node: &str, cluster: &str) -> Result<u64> {
     Ok(stats.values().sum())
 }
 
-#[tokio::test]
-async fn paused_download_outlasts_the_drain_of_its_connection() -> Result<()> {
-    /// Longer than the idle timeout, Envoy's default drain timeout and its delayed close, and than the default pings allow.
-    const PAUSE: Duration = Duration::from_secs(13);
-
+/// Starts a download, and reads its end only after `pause`, while the caller's proxy holds it.
+async fn pause_before_the_end(policies: &[&str], pause: Duration) -> Result<()> {
     let topology = Topology::new()
         .zone("east", 1)
-        .manifests(&[MTLS_MESH, ALLOW_ALL, SHORT_IDLE_TIMEOUT, LONG_PING_TIMEOUT])
+        .manifests(&[&[MTLS_MESH, ALLOW_ALL], policies].concat())
         .workload("east", Workload::new("web").upstream("api"))
         .workload("east", Workload::new("api").without_app());
     let lab = Lab::loopback(topology).await?;
@@ -93,11 +90,27 @@ async fn paused_download_outlasts_the_drain_of_its_connection() -> Result<()> {
         remaining -= client.read_exact(&mut chunk).await?;
     }
 
-    consistently(PAUSE, "the caller's proxy holds the end of the response", || async {
+    consistently(pause, "the caller's proxy holds the end of the response", || async {
         ensure!(active_requests(&lab, "web", "api").await? == 1);
         Ok(())
     })
     .await?;
     client.read_exact(&mut vec![0; remaining]).await?;
     lab.finish()
+}
+
+#[tokio::test]
+async fn paused_download_outlasts_the_drain_of_its_connection() -> Result<()> {
+    /// Longer than the idle timeout, Envoy's default drain timeout and its delayed close, and than the default pings allow.
+    const PAUSE: Duration = Duration::from_secs(13);
+
+    pause_before_the_end(&[SHORT_IDLE_TIMEOUT, LONG_PING_TIMEOUT], PAUSE).await
+}
+
+#[tokio::test]
+async fn paused_download_outlasts_the_age_limit_of_its_connection() -> Result<()> {
+    /// Longer than that limit and the timeout of a ping together.
+    const PAUSE: Duration = Duration::from_secs(45);
+
+    pause_before_the_end(&[], PAUSE).await
 }

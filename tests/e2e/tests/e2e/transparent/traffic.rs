@@ -514,32 +514,24 @@ async fn connect_directly() -> Result<DirectConnection> {
 
 /// A caller with a revoked certificate would otherwise keep its access.
 #[tokio::test]
-async fn old_connection_is_denied_if_its_client_ignores_the_goaway() -> Result<()> {
-    const LIFETIME: Duration = Duration::from_secs(35);
+async fn old_connection_closes_if_its_client_ignores_the_goaway() -> Result<()> {
+    const LIFETIME: Duration = Duration::from_secs(60);
 
     require!(Namespaces, Binary("nft"), Binary("curl"));
     let DirectConnection { lab, mut stream } = connect_directly().await?;
-    let count = async |filter: &str| {
-        anyhow::Ok(lab.envoy_stats("api", filter).await?.values().sum::<u64>())
-    };
     let started_at = std::time::Instant::now();
     stream.write_all(Frame::PREFACE).await?;
     stream.write_all(&Frame::Settings.encode()).await?;
 
     let mut ticks = ticker(Duration::from_millis(500));
     let mut stream_id = 1;
-    while count("rbac.connection_age.denied$").await? == 0 {
-        ensure!(started_at.elapsed() < 3 * LIFETIME, "the connection still accepts requests");
-        stream.write_all(&Frame::Request { stream: stream_id }.encode()).await?;
+    while stream.write_all(&Frame::Request { stream: stream_id }.encode()).await.is_ok() {
+        ensure!(started_at.elapsed() < 2 * LIFETIME, "the connection still accepts requests");
         stream_id += 2;
         ticks.tick().await;
     }
 
-    ensure!(started_at.elapsed() + Duration::from_secs(1) >= LIFETIME, "it was denied early");
-    wait_eq("the rejected requests", true, async || {
-        Ok(count("^http.localhost_8080.downstream_rq_4xx$").await? > 0)
-    })
-    .await?;
+    ensure!(started_at.elapsed() + Duration::from_secs(1) >= LIFETIME, "it closed early");
     lab.finish()
 }
 
