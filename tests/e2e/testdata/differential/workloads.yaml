@@ -501,12 +501,20 @@
 - name: slow-download-before-a-close
   pace: once
   setup: |
-    download() { # URL, flags...
-        local received
-        received=$(http "$@" 2>/dev/null | read_with_pauses | wc -c)
-        if [ "$received" -eq "$HUGE_BYTES" ]; then echo all; else echo some; fi
+    # Small segments keep the kernel's buffers small.
+    fetch() { # size, value of the Connection header
+        local server=TCP:web.$DOMAIN:8080,shut-none,mss=536,rcvbuf=4096,readbytes=$1 received
+        received=$(printf '%s\r\n' 'GET /huge HTTP/1.1' 'Host: web' "Range: bytes=1-$1" "Connection: $2" '' |
+            socat -t 60 - "$server" 2>/dev/null | { sleep 4; wc -c; })
+        [ "$received" -eq "$1" ] || echo "$1"
     }
-  call: "download web.$DOMAIN:8080/huge --header 'Connection: close'"
+    # Only a response whose end waits in the proxy's buffer is affected, so this tries several sizes.
+    download() { # value of the Connection header
+        local size incomplete
+        incomplete=$(for size in {200000..1400000..60000}; do fetch "$size" "$1" & done)
+        if [ -z "$incomplete" ]; then echo all; else echo some; fi
+    }
+  call: download close
   expect: all
   difference:
     description: >-
@@ -514,14 +522,14 @@
       such a connection once it has been unable to write for 1 s. That takes a response of several megabytes, and a client that pauses or reads less than about 1 MB/s.
     output: some
     remedy: Use a client that keeps its connections alive, or declare the port's protocol as `tcp`.
-    remedied: download web.$DOMAIN:8080/huge
+    remedied: download keep-alive
 
 - name: slow-stream-from-a-closing-server
   pace: once
   setup: |
     download() { # host and port
         local received
-        received=$(http --http2-prior-knowledge "$1/huge" 2>/dev/null | read_with_pauses | wc -c)
+        received=$(http --max-time 120 --http2-prior-knowledge "$1/huge" 2>/dev/null | read_with_pauses | wc -c)
         if [ "$received" -eq "$HUGE_BYTES" ]; then echo all; else echo some; fi
     }
   call: download closing.$DOMAIN:7008
