@@ -368,7 +368,7 @@ fn log_change(target: &Target, change: &Change, bypass: Option<Bypass>) {
             };
             tracing::warn!(
                 service,
-                "application {failure} on {application}; inbound {port} receives no traffic{hint}"
+                "application {failure} on {application}; reporting inbound {port} as unhealthy{hint}"
             );
         }
     }

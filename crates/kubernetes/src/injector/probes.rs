@@ -9,8 +9,6 @@ use serde_json::{Value, json};
 
 use crate::api::{items, port, text};
 
-/// The default port on which the agent answers the kubelet, as in Kuma.
-pub(crate) const PROBE_PORT: u16 = 9001;
 /// The timeout for a lifecycle hook, which has none of its own.
 const HOOK_TIMEOUT_SECONDS: u64 = 3600;
 /// The default of `terminationGracePeriodSeconds`.

@@ -175,3 +175,42 @@ fn warns_about_pods_that_missed_their_injection() {
         assert_eq!(warnings("enabled", &pod), [], "{pod}");
     }
 }
+
+#[test]
+fn pod_does_not_replace_one_that_serves_on_a_port_of_its_sidecar() {
+    let placement = Placement::new(Role::Standalone("east".into()), "system".to_owned(), &[]);
+    let labels = json!({"kuma.io/sidecar-injection": "enabled"});
+    let namespace = json!({"metadata": {"name": "shop", "labels": labels}});
+    let mut service = service();
+    service["spec"]["ports"][0]["targetPort"] = 9001.into();
+    let with_pods = |pods: &[Value]| Cluster {
+        namespaces: table(std::slice::from_ref(&namespace)),
+        services: table(std::slice::from_ref(&service)),
+        pods: table(pods),
+        ..cluster()
+    };
+    let register = |cluster: &Cluster| {
+        cluster.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged)
+    };
+    let conflict = "Service api cannot use the proxy's own port 9001";
+
+    let old = json!({
+        "metadata": {"namespace": "shop", "name": "old", "uid": "pod-2", "labels": {"app": "api"}},
+        "status": {"conditions": [{"type": "Ready", "status": "True"}]},
+    });
+    let before = with_pods(std::slice::from_ref(&old));
+    assert!(before.namespaces_with_port_conflicts(&placement)[0].reason.contains(conflict));
+
+    let joining = with_pods(&[old.clone(), pod()]);
+    assert!(register(&joining).unwrap_err().to_string().contains(conflict));
+
+    let alone = with_pods(&[pod()]);
+    assert!(register(&alone).unwrap().problems[0].contains(conflict));
+    assert_eq!(alone.namespaces_with_port_conflicts(&placement).len(), 1);
+
+    let mut moved = pod();
+    moved["metadata"]["annotations"] = json!({"kuma.io/application-probe-proxy-port": "9002"});
+    let proxy = register(&with_pods(&[old, moved.clone()])).unwrap();
+    assert_eq!(proxy.document.spec["networking"]["inbound"][0]["port"], 9001);
+    assert_eq!(with_pods(&[moved]).namespaces_with_port_conflicts(&placement), []);
+}

@@ -247,10 +247,7 @@ fn waits_for_names(plan: &ClusterPlan, servers: &[Server]) -> bool {
 
 /// Returns the endpoint of a server, and adds its TLS settings to the cluster.
 fn server(cluster: &mut pb::Cluster, server: &Server, is_http2: bool) -> eds::LbEndpoint {
-    let mut endpoint = match &server.filtered_name {
-        Some(name) => filtered_endpoint(server, name),
-        None => lb_endpoint(&server.host, server.port),
-    };
+    let mut endpoint = server_endpoint(server);
     let Some(socket) = tls::external(server, is_http2) else { return endpoint };
     let name = cluster.transport_socket_matches.len().to_string();
     let label = Struct { fields: [("server".to_owned(), text_value(name.clone()))].into() };
@@ -412,11 +409,24 @@ fn lb_endpoint(host: &str, port: u16) -> eds::LbEndpoint {
     }
 }
 
-/// Returns an endpoint that the agent resolves. Requests still get the server's own name as their host.
-fn filtered_endpoint(server: &Server, name: &str) -> eds::LbEndpoint {
+/// Returns the endpoint of a server. Its `hostname` becomes the `Host` of requests, so it includes a port that their
+/// scheme does not imply. Envoy defaults it to the address.
+fn server_endpoint(server: &Server) -> eds::LbEndpoint {
+    higuma_meter::checkpoint();
+    let implied_port = if server.tls.is_some() { 443 } else { 80 };
+    let is_named = server.host.parse::<IpAddr>().is_err();
+    let hostname = if is_named && server.port != implied_port {
+        format!("{}:{}", server.host, server.port)
+    } else if server.filtered_name.is_some() {
+        server.host.clone()
+    } else {
+        String::new()
+    };
+
+    let resolved_name = server.filtered_name.as_ref().unwrap_or(&server.host);
     let host = eds::Endpoint {
-        address: Some(address(name, server.port)),
-        hostname: server.host.clone(),
+        address: Some(address(resolved_name, server.port)),
+        hostname,
         ..Default::default()
     };
     eds::LbEndpoint {

@@ -1,12 +1,17 @@
 //! HTTP connection managers.
 
-use envoy_types::pb::envoy::config::core::v3::{Http2ProtocolOptions, TypedExtensionConfig};
+use envoy_types::pb::envoy::config::common::mutation_rules::v3::{HeaderMutation, header_mutation};
+use envoy_types::pb::envoy::config::core::v3::header_value_option::HeaderAppendAction;
+use envoy_types::pb::envoy::config::core::v3::{
+    HeaderValueOption, Http2ProtocolOptions, TypedExtensionConfig,
+};
 use envoy_types::pb::envoy::config::listener::v3::Filter;
 use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
 use envoy_types::pb::envoy::extensions::filters::http::lua::v3::{Lua, LuaPerRoute, lua_per_route};
 use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::Rbac;
 use envoy_types::pb::envoy::extensions::filters::http::router::v3::Router;
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3 as hcm;
+use envoy_types::pb::envoy::extensions::http::early_header_mutation::header_mutation::v3::HeaderMutation as EarlyHeaderMutation;
 use envoy_types::pb::envoy::extensions::http::original_ip_detection::custom_header::v3::CustomHeaderConfig;
 use envoy_types::pb::google::protobuf::Any;
 use higuma_policy::plan::UNDELIVERED_HEADER;
@@ -60,6 +65,9 @@ pub(super) fn manager(
         plan.tracing.as_ref().map(|(tracing, service)| tracing::config(tracing, service));
     if let Some(authorization) = mtls {
         lifetime::limit(&mut manager, authorization, revision);
+        if revision >= ListenerRevision::V2 {
+            manager.early_header_mutation_extensions = vec![hide_mtls_from_scheme()];
+        }
         let deny = Rbac { rules: Some(rbac::deny_all()), ..Default::default() };
         manager.http_filters.insert(0, http_filter(RBAC_FILTER, pack(deny)));
         let forward = hcm::http_connection_manager::ForwardClientCertDetails::SanitizeSet;
@@ -71,6 +79,20 @@ pub(super) fn manager(
             });
     }
     manager
+}
+
+/// With direct access, no proxy has set the scheme of a request. Envoy would report the mTLS connection as `https`, and
+/// the application would redirect its client there.
+fn hide_mtls_from_scheme() -> TypedExtensionConfig {
+    let scheme = HeaderValueOption {
+        append_action: HeaderAppendAction::AddIfAbsent.into(),
+        ..header("x-forwarded-proto", "http", false)
+    };
+    let mutation = HeaderMutation { action: Some(header_mutation::Action::Append(scheme)) };
+    TypedExtensionConfig {
+        name: "envoy.http.early_header_mutation.header_mutation".to_owned(),
+        typed_config: Some(pack(EarlyHeaderMutation { mutations: vec![mutation] })),
+    }
 }
 
 /// Leaves room for the headers that the caller's proxy adds. A request that only this proxy rejects would count as a

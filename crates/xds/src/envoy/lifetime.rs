@@ -21,10 +21,12 @@ use crate::proxy::ListenerRevision;
 
 /// The age from which a connection asks its client to reconnect, while its open streams continue.
 const RECONNECT_AGE_SECS: i64 = 30;
-/// Drains a connection whose client has sent no late request, or has cancelled each one before its response.
+/// Drains a connection that no response has drained.
 const MAX_AGE_SECS: i64 = 24 * 3600;
 /// How long a drain accepts requests and leaves the connection open. It covers the default grace period of a pod.
 const DRAIN_SECS: i64 = 30;
+/// The caller's proxy accepts a body of this size even if its application does not read.
+const SHORT_RESPONSE_BYTES: u32 = 64 << 10;
 
 /// The filter state with the age of a request's connection, in milliseconds.
 const AGE_KEY: &str = "higuma.connection_age";
@@ -62,11 +64,24 @@ fn record_age() -> HttpFilter {
     http_filter("envoy.filters.http.set_filter_state", pack(config))
 }
 
+/// An HTTP/1.1 connection closes right after its last response, and Envoy discards the end of it if the client pauses for
+/// a second. So that connection waits for a response that cannot be left in Envoy's buffer.
 fn drain_after_late_request() -> HttpFilter {
     let code = format!(
-        r#"function envoy_on_request(request)
-  local info = request:streamInfo()
-  if tonumber(info:filterState():get("{AGE_KEY}")) >= {RECONNECT_AGE_SECS} * 1000 then
+        r#"local function is_short(headers)
+  local status = headers:get(":status")
+  local length = tonumber(headers:get("content-length"))
+  return status == "204" or status == "304" or (length and length <= {SHORT_RESPONSE_BYTES})
+end
+
+function envoy_on_response(response)
+  local info = response:streamInfo()
+  -- A request that an earlier filter has rejected has no age.
+  local age = tonumber(info:filterState():get("{AGE_KEY}")) or 0
+  if age < {RECONNECT_AGE_SECS} * 1000 then
+    return
+  end
+  if info:protocol() == "HTTP/2" or is_short(response:headers()) then
     info:drainConnectionUponCompletion()
   end
 end

@@ -25,7 +25,7 @@ use super::rbac::{self, RbacRules};
 use super::{health, limits, retries, tracing};
 use crate::config::{Encoded, NamedResource, References, digest};
 use crate::names;
-use crate::plan::RouteTable;
+use crate::plan::{RouteAccess, RouteTable};
 
 /// Envoy's default.
 const DEFAULT_TIMEOUT: Limit = Limit::After(Duration::from_secs(15));
@@ -79,7 +79,7 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
         retry_policy: take_common_retries(&mut routes),
         ..Default::default()
     };
-    let mut filters = limits::requests(&plan.limits, plan.authorization.is_some(), None);
+    let mut filters = limits::requests(&plan.limits, plan.access.has_mtls(), None);
     let mut health_checks = Vec::new();
     if let Some(default) = routes.last()
         && (!filters.is_empty() || plan.routes.iter().any(|route| !route.faults.is_empty()))
@@ -87,9 +87,8 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
         health_checks = health_check_routes(default, plan);
     }
     filters.extend(http::for_availability(plan.availability));
-    if let Some(RbacRules { rules, shadow }) = plan.authorization.as_ref().map(rbac::build_rules) {
-        let rbac = Some(Rbac { rules: Some(rules), shadow_rules: shadow, ..Default::default() });
-        filters.push((RBAC_FILTER.to_owned(), pack(RbacPerRoute { rbac })));
+    if let Some(rules) = rbac_override(&plan.access) {
+        filters.push((RBAC_FILTER.to_owned(), pack(rules)));
     }
     let routes = routes.iter().zip(plans).flat_map(|(route, plan)| {
         field(
@@ -100,6 +99,19 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
     });
     [host.encode_to_vec(), health_checks, routes.collect(), map_field(HOST_FILTERS, &filters)]
         .concat()
+}
+
+/// Returns what replaces the rules of the RBAC filter, which deny everything.
+fn rbac_override(access: &RouteAccess) -> Option<RbacPerRoute> {
+    match access {
+        RouteAccess::NotApplicable => None,
+        RouteAccess::Open => Some(RbacPerRoute { rbac: None }),
+        RouteAccess::Restricted(authorization) => {
+            let RbacRules { rules, shadow } = rbac::build_rules(authorization);
+            let rbac = Rbac { rules: Some(rules), shadow_rules: shadow, ..Default::default() };
+            Some(RbacPerRoute { rbac: Some(rbac) })
+        }
+    }
 }
 
 /// Rejects a host that is empty or names a user. The next proxy would reset the stream, which counts as a failure of
@@ -130,7 +142,7 @@ fn health_check_routes(default: &pb::Route, plan: &RouteTable) -> Vec<u8> {
     route.r#match.get_or_insert_default().headers.push(header_matcher(&is_check));
 
     let status = Some(health::SKIPPED_CHECK_STATUS);
-    let rate_limits = limits::requests(&plan.limits, plan.authorization.is_some(), status);
+    let rate_limits = limits::requests(&plan.limits, plan.access.has_mtls(), status);
     let encode = |route: &pb::Route, filters: &[(String, Any)]| {
         let mut encoded = route.encode_to_vec();
         encoded.extend(map_field(ROUTE_FILTERS, filters));

@@ -30,7 +30,7 @@ use super::ingress::ROUTE_BYTES;
 use super::{
     Address, Authorization, Availability, ClusterPlan, Direction, Discovery, EgressChain,
     FilterKind, FilterPlan, Handler, HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan,
-    RouteTable, WholeProxy, health_check_keys, policy_key,
+    RouteAccess, RouteTable, WholeProxy, health_check_keys, policy_key,
 };
 use crate::cache::Shared;
 use crate::moves::PermittedServers;
@@ -327,8 +327,10 @@ impl External {
         self.chain.mtls.previous_access = previous;
         let authorization = self.chain.mtls.clone();
         let routes = RouteTable::clone(&self.chain.routes);
-        self.chain.routes =
-            Shared::new(RouteTable { authorization: Some(authorization.clone()), ..routes });
+        self.chain.routes = Shared::new(RouteTable {
+            access: RouteAccess::Restricted(authorization.clone()),
+            ..routes
+        });
         if let Handler::Tcp { rbac, proxy, .. } = &mut self.chain.handler {
             *rbac = authorization.tcp_filters(&proxy.name, &proxy.stat_prefix);
         }
@@ -697,7 +699,7 @@ impl Egress<'_> {
             host: stat_prefix.clone(),
             routes,
             limits: std::mem::take(&mut inbound.request_limits),
-            authorization: Some(mtls.clone()),
+            access: RouteAccess::Restricted(mtls.clone()),
             rewrites_host: true,
             availability: Availability::Ready,
             serves_grpc: protocol != Protocol::Http,

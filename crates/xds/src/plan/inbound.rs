@@ -12,7 +12,7 @@ use higuma_policy::{Destination, Protocol, Report, Selection, Tags};
 
 use super::{
     Address, Authorization, Availability, ClusterPlan, Direction, FilterKind, FilterPlan, Handler,
-    HttpPlan, ListenerPlan, RouteTable, Sidecar, SkipReason, policy_key,
+    HttpPlan, ListenerPlan, RouteAccess, RouteTable, Sidecar, SkipReason, policy_key,
 };
 use crate::cache::Shared;
 use crate::names;
@@ -205,7 +205,7 @@ impl Sidecar<'_> {
                 serves_grpc: protocol != Protocol::Http,
                 forwards_to_proxies: false,
                 add_to_requests: None,
-                authorization: mtls.clone(),
+                access: mtls.clone().map_or(RouteAccess::Open, RouteAccess::Restricted),
                 remove_from_requests: PROXY_REQUEST_HEADERS,
                 remove_from_responses: &[UNDELIVERED_HEADER],
             }));

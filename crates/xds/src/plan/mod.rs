@@ -42,8 +42,8 @@ pub(crate) use logs::log_size;
 pub(crate) use outbound::{BoundOutbound, Discarded, Outbound};
 pub(crate) use resources::{
     Address, Authorization, Availability, Direction, EgressChain, FilterKind, FilterPlan, Handler,
-    HostnamePlan, HttpPlan, InboundFallback, ListenerPlan, Refusal, RouteTable, Unmatched,
-    UnmeshedAccess, VipAction, VipMatch, VipRule,
+    HostnamePlan, HttpPlan, InboundFallback, ListenerPlan, Refusal, RouteAccess, RouteTable,
+    Unmatched, UnmeshedAccess, VipAction, VipMatch, VipRule,
 };
 pub(crate) use whole::WholeProxy;
 

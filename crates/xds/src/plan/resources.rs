@@ -334,8 +334,7 @@ pub(crate) struct RouteTable {
     /// The name in statistics.
     pub(crate) host: Arc<str>,
     pub(crate) routes: Vec<RoutePlan>,
-    /// Applies only to mTLS connections.
-    pub(crate) authorization: Option<Authorization>,
+    pub(crate) access: RouteAccess,
     /// The first entry that matches the client applies.
     pub(crate) limits: Vec<(Client, Option<RequestLimit>)>,
     /// Whether a request to a server with a DNS name gets that as its host, unless its route sets one.
@@ -349,6 +348,23 @@ pub(crate) struct RouteTable {
     pub(crate) add_to_requests: Option<HeaderUpdate>,
     pub(crate) remove_from_requests: &'static [&'static str],
     pub(crate) remove_from_responses: &'static [&'static str],
+}
+
+/// The callers that a route table allows on mTLS connections.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) enum RouteAccess {
+    /// An outbound has no such connections.
+    #[default]
+    NotApplicable,
+    /// The inbound has no mTLS. The connections from before it was disabled use these routes while they drain.
+    Open,
+    Restricted(Authorization),
+}
+
+impl RouteAccess {
+    pub(crate) fn has_mtls(&self) -> bool {
+        matches!(self, Self::Restricted(_))
+    }
 }
 
 /// What an inbound does with the requests on its open connections, which an ingress does not balance.

@@ -70,7 +70,7 @@ impl Affected {
 /// one mesh, or all to none.
 pub(super) fn add_resources(delta: &Delta, before: &World, after: &World, affected: &mut Affected) {
     let mut steps = MATCHING_STEPS;
-    let mut with_public_names = BTreeSet::new();
+    let mut with_public_names = after.meshes_with_changed_claims(before);
     for key in delta.keys() {
         if key.kind() == Kind::Vip {
             with_public_names.extend(add_vip(key.name(), before, after, affected));

@@ -6,9 +6,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use higuma_meter::Steps;
-use higuma_model::spec::Tags;
+use higuma_model::spec::{Tags, Vip};
 use higuma_model::{Key, vip};
 use higuma_policy::services::{HostnameGenerator, ServiceId, ServiceMeta};
+use imbl::ordset::DiffItem;
 use imbl::{OrdMap, OrdSet};
 
 use super::affected::ServiceKey;
@@ -151,17 +152,53 @@ impl World {
 
         let mut names = Vec::new();
         for (name, address) in self.public_names(mesh) {
-            if let Some(ports) = ports_by_name.remove(&**name) {
-                names.push(InterceptedName { name: name.clone(), address, ports });
+            if let Some(ports) = ports_by_name.get(&**name) {
+                names.push(InterceptedName { name: name.clone(), address, ports: ports.clone() });
             }
         }
 
+        // The zone releases a VIP only in a later change than the one that removes its listeners.
+        let claimed = self.claimed_public_names(mesh);
+        let is_withdrawn = |name: &str, vip: &Vip| {
+            let is_claimed = claimed.contains(name) || ports_by_name.contains_key(name);
+            vip.services.is_empty() || (vip.services.contains_key(mesh) && !is_claimed)
+        };
         let vips = self.public_names.iter().filter_map(|name| Some((name, self.vips.get(name)?)));
-        for (name, vip) in vips.filter(|(_, vip)| vip.services.is_empty()).take(MAX_WITHDRAWN) {
+        for (name, vip) in vips.filter(|(name, vip)| is_withdrawn(name, vip)).take(MAX_WITHDRAWN) {
             let ports = BTreeSet::new();
             names.push(InterceptedName { name: name.clone(), address: vip.address, ports });
         }
         names
+    }
+
+    fn claimed_public_names(&self, mesh: &str) -> BTreeSet<&str> {
+        let mut names = BTreeSet::new();
+        if self.public_names(mesh).next().is_none() {
+            return names;
+        }
+
+        let first =
+            HostClaim { mesh: mesh.into(), service: "".into(), hostname: "".into(), zone: None };
+        for claim in self.host_claims.range(first..).take_while(|claim| *claim.mesh == *mesh) {
+            if !vip::is_mesh_name(&claim.hostname) {
+                names.insert(&*claim.hostname);
+            }
+        }
+        names
+    }
+
+    /// Returns the meshes that have gained or lost a claim to a public name whose VIP they hold.
+    pub(super) fn meshes_with_changed_claims(&self, before: &Self) -> BTreeSet<String> {
+        let mut meshes = BTreeSet::new();
+        for difference in before.host_claims.diff(&self.host_claims) {
+            let (DiffItem::Add(claim) | DiffItem::Remove(claim)) = difference;
+            let vip = self.vips.get(&claim.hostname);
+            let is_held = vip.is_some_and(|vip| vip.services.contains_key(&*claim.mesh));
+            if is_held && !vip::is_mesh_name(&claim.hostname) {
+                meshes.insert(claim.mesh.to_string());
+            }
+        }
+        meshes
     }
 
     /// Returns each generator that selects a service, with the host name or the template's error.

@@ -134,6 +134,7 @@ clusters:
               socketAddress:
                 address: otel.example.com
                 portValue: 4317
+            hostname: otel.example.com:4317
     name: opentelemetry|otel.example.com:4317
     perConnectionBufferLimitBytes: 32768
     typedExtensionProtocolOptions:

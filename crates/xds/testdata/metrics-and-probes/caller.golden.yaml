@@ -454,6 +454,9 @@ routes:
               baseInterval: 0.005s
             retryOn: refused-stream,reset-before-request
           timeout: 0s
+      typedPerFilterConfig:
+        envoy.filters.http.rbac:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute
   "outbound:api":
     name: outbound:api
     requestHeadersToRemove:

@@ -186,6 +186,17 @@ listeners:
             maxConnectionDuration: 86400s
             maxHeadersCount: 1200
           drainTimeout: 30s
+          earlyHeaderMutationExtensions:
+          - name: envoy.http.early_header_mutation.header_mutation
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.http.early_header_mutation.header_mutation.v3.HeaderMutation
+              mutations:
+              - append:
+                  appendAction: ADD_IF_ABSENT
+                  header:
+                    key: x-forwarded-proto
+                    value: http
           forwardClientCertDetails: SANITIZE_SET
           http1SafeMaxConnectionDuration: true
           http2ProtocolOptions:
@@ -218,9 +229,20 @@ listeners:
               "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
               defaultSourceCode:
                 inlineString: |
-                  function envoy_on_request(request)
-                    local info = request:streamInfo()
-                    if tonumber(info:filterState():get("higuma.connection_age")) >= 30 * 1000 then
+                  local function is_short(headers)
+                    local status = headers:get(":status")
+                    local length = tonumber(headers:get("content-length"))
+                    return status == "204" or status == "304" or (length and length <= 65536)
+                  end
+
+                  function envoy_on_response(response)
+                    local info = response:streamInfo()
+                    -- A request that an earlier filter has rejected has no age.
+                    local age = tonumber(info:filterState():get("higuma.connection_age")) or 0
+                    if age < 30 * 1000 then
+                      return
+                    end
+                    if info:protocol() == "HTTP/2" or is_short(response:headers()) then
                       info:drainConnectionUponCompletion()
                     end
                   end

@@ -438,7 +438,7 @@
   expect: closed
   difference:
     description: >-
-      A caller's HTTP connection stays open when the application closes its own. **So a caller without a proxy gets a 503 on an idle connection to an
+      A caller's HTTP connection stays open when the application closes its own. **So a caller without a proxy gets a 503, or the gRPC status UNAVAILABLE, on an idle connection to an
       application that has begun to shut down,** instead of connecting to another instance. In a pod, that affects connections that were idle throughout its `preStop` hook.
     output: open
     remedy: Declare the port's protocol as `tcp` while it has such callers, or have them retry the status 503.

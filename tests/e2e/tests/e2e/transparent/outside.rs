@@ -102,7 +102,7 @@ async fn restricted_passthrough_spares_an_allowed_cached_address() -> Result<()>
 #[tokio::test]
 async fn other_ports_of_an_external_service_follow_the_passthrough_settings() -> Result<()> {
     require!(Namespaces, Binary("curl"), Binary("dig"), Binary("dnsmasq"));
-    let reachable = json!({"reachableServices": ["allowed", "second"]});
+    let reachable = json!({"reachableServices": ["allowed", "second", "third"]});
     let topology = Topology::new()
         .zone("east", 1)
         .workload("east", Workload::new("web").transparent_with(reachable));
@@ -167,6 +167,7 @@ async fn other_ports_of_an_external_service_follow_the_passthrough_settings() ->
 
     check_servers_with_roles(&lab, host).await?;
     check_withdrawn_name(&lab, host).await?;
+    check_deletion_under_load(&lab).await?;
     lab.finish()
 }
 
@@ -180,6 +181,33 @@ async fn check_withdrawn_name(lab: &Lab, host: Ipv4Addr) -> Result<()> {
     wait_eq("the name's address", IpAddr::from(host), || resolve(lab, "web", NAME)).await?;
     assert_eq!(instance(lab, "web", &format!("{cached}:7001")).await?, "7001");
     Ok(())
+}
+
+/// Neither the declaration of an HTTP server nor its deletion changes what its clients get.
+async fn check_deletion_under_load(lab: &Lab) -> Result<()> {
+    const SERVER: &str = "d.example.test:7001";
+
+    let tags = json!({"kuma.io/service": "third", "kuma.io/protocol": "http"});
+    let networking = json!({"address": SERVER});
+    let external =
+        json!({"type": "ExternalService", "name": "third", "networking": networking, "tags": tags});
+    lab.apply(&external.to_string()).await?;
+
+    let response = curl(lab, "web", &format!("{SERVER}/?headers")).ok().await?;
+    let response: Value = serde_json::from_str(&response.stdout)?;
+    ensure!(response["headers"]["x-request-id"].is_string(), "no proxy has parsed it: {response}");
+    assert_eq!(response["headers"]["host"], SERVER);
+
+    let cached = format!("{}:7001", resolve(lab, "web", "d.example.test").await?);
+    let keep_calling = async {
+        loop {
+            instance(lab, "web", &cached).await?;
+        }
+    };
+    tokio::select! {
+        result = keep_calling => result,
+        result = lab.cli("delete externalservice third --yes --wait").ok() => result.map(drop),
+    }
 }
 
 /// A call to a server's own address must not reach another server of its service.

@@ -549,10 +549,37 @@ async fn direct_access_keeps_an_idle_http_connection() -> Result<()> {
     let closed = timeout(IDLE, stream.read_to_end(&mut responses)).await;
     ensure!(closed.is_err(), "the idle connection was closed");
 
-    // The next response asks the client to reconnect.
+    // A long response could lose its end if the connection closed after it. A short one asks the client to reconnect.
+    let padding = "a".repeat(70 << 10);
+    let long = format!("GET /?headers HTTP/1.1\r\nhost: api\r\npadding: {padding}\r\n\r\n");
+    stream.write_all(long.as_bytes()).await?;
     stream.write_all(request).await?;
     timeout(IDLE, stream.read_to_end(&mut responses)).await??;
-    assert_eq!(String::from_utf8(responses)?.matches("200 OK").count(), 2);
+    assert_eq!(String::from_utf8(responses)?.matches("200 OK").count(), 3);
+    lab.finish()
+}
+
+/// Sends a request, and returns the response of the demo application or of a proxy.
+async fn exchange(stream: &mut tokio::net::TcpStream) -> Result<String> {
+    stream.write_all(b"GET /?headers HTTP/1.1\r\nhost: api\r\n\r\n").await?;
+
+    let mut response = Vec::new();
+    while !response.ends_with(b"}") && stream.read_buf(&mut response).await? > 0 {}
+    Ok(String::from_utf8(response)?)
+}
+
+#[tokio::test]
+async fn direct_caller_notices_neither_mtls_nor_its_end() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("curl"));
+    let DirectConnection { lab, mut stream } = connect_directly().await?;
+    let response = exchange(&mut stream).await?;
+    ensure!(response.contains("x-forwarded-client-cert"), "{response}");
+    ensure!(response.contains(r#""x-forwarded-proto":"http""#), "{response}");
+
+    let disable = lab.cli("apply --disable-mtls --wait -f -").stdin("{type: Mesh, name: default}");
+    disable.ok().await?;
+    let response = exchange(&mut stream).await?;
+    ensure!(response.starts_with("HTTP/1.1 200"), "{response}");
     lab.finish()
 }
 
