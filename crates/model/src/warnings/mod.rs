@@ -9,7 +9,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use higuma_policy::services::MultiZoneService;
+use higuma_policy::services::{ExternalService, MultiZoneService};
 
 use crate::spec::{Dataplane, Mesh, MeshServicesMode, MtlsMode};
 use crate::{Key, Kind, Snapshot, labels};
@@ -81,9 +81,38 @@ fn warnings(
     let open = services.take(MAX_LINES).filter_map(|key| open_selector_warning(after, key));
     lines.extend(open);
 
+    let externals = changed.keys().filter(|key| key.kind() == Kind::ExternalService);
+    let deleted = externals.filter(|key| after.get(key).is_none()).take(MAX_LINES);
+    lines.extend(deleted.filter_map(|key| intercepted_server_warning(before, after, key)));
+
     let zones = changed.keys().filter(|key| key.kind() == Kind::Zone);
     lines.extend(zones.filter_map(|key| lifted_restriction_warning(before, after, key)));
     lines
+}
+
+/// Warns about deleting a service whose outbounds also carry the calls to its server's own address. Those drain without
+/// endpoints, whereas the server is otherwise still reachable through passthrough.
+fn intercepted_server_warning(before: &Snapshot, after: &Snapshot, key: &Key) -> Option<String> {
+    let external = before.get(key)?.decode::<ExternalService>().ok()?;
+    if !external.intercepts_address() {
+        return None;
+    }
+
+    let mut has_transparent_proxy = false;
+    for resource in after.in_mesh(Kind::Dataplane, key.mesh()) {
+        let Ok(dataplane) = resource.decode::<Dataplane>() else { continue };
+        if dataplane.services().any(|service| service == external.service()) {
+            return None;
+        }
+        has_transparent_proxy |= dataplane.networking.transparent().is_some();
+    }
+
+    has_transparent_proxy.then(|| {
+        format!(
+            "deleting {key} can fail one call on each connection to its server's own address; if \
+             applications still call that, first set networking.disableHostDNSEntry and wait 30 s"
+        )
+    })
 }
 
 /// Warns if a zone that was limited to some meshes no longer is.

@@ -39,6 +39,30 @@ fn warnings_for(state: &Snapshot, put: Resource) -> Vec<String> {
 }
 
 #[test]
+fn warns_before_deleting_a_server_that_transparent_proxies_intercept() {
+    let external = |settings: &str| {
+        let networking = format!(r#"{{"address":"pay.test:80"{settings}}}"#);
+        let spec = format!(r#"{{"networking":{networking},"tags":{{"{SERVICE}":"pay"}}}}"#);
+        policy(Kind::ExternalService, "pay", &spec)
+    };
+    let mut client = proxy("web");
+    let mut spec = client.decode::<Dataplane>().unwrap();
+    let ports = serde_json::json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
+    spec.networking.transparent_proxying = serde_json::from_value(ports).unwrap();
+    client.spec = crate::Spec::Json(serde_json::to_string(&spec).unwrap().into());
+    let delete = |external: Resource, others: &[Resource]| {
+        let before = snapshot(others.iter().cloned().chain([external]));
+        change_warnings(&before, &snapshot(others.iter().cloned()), &[])
+    };
+
+    let clients = [client.clone()];
+    assert!(delete(external(""), &clients)[0].contains("first set networking.disableHostDNSEntry"));
+    assert!(delete(external(r#","disableHostDNSEntry":true"#), &clients).is_empty());
+    assert!(delete(external(""), &[proxy("web")]).is_empty());
+    assert!(delete(external(""), &[client, proxy("pay")]).is_empty());
+}
+
+#[test]
 fn zone_does_not_silently_get_all_meshes() {
     let unlimited = crate::testing::zone("north").resource(Owner::Global, 1);
     let spec = crate::Spec::Json(r#"{"meshes":["shop"]}"#.into());

@@ -167,7 +167,7 @@ async fn other_ports_of_an_external_service_follow_the_passthrough_settings() ->
 
     check_servers_with_roles(&lab, host).await?;
     check_withdrawn_name(&lab, host).await?;
-    check_deletion_under_load(&lab).await?;
+    check_withdrawal_under_load(&lab).await?;
     lab.finish()
 }
 
@@ -183,13 +183,13 @@ async fn check_withdrawn_name(lab: &Lab, host: Ipv4Addr) -> Result<()> {
     Ok(())
 }
 
-/// Neither the declaration of an HTTP server nor its deletion changes what its clients get.
-async fn check_deletion_under_load(lab: &Lab) -> Result<()> {
+/// Neither the declaration of an HTTP server nor the withdrawal of its name changes what its clients get.
+async fn check_withdrawal_under_load(lab: &Lab) -> Result<()> {
     const SERVER: &str = "d.example.test:7001";
 
     let tags = json!({"kuma.io/service": "third", "kuma.io/protocol": "http"});
     let networking = json!({"address": SERVER});
-    let external =
+    let mut external =
         json!({"type": "ExternalService", "name": "third", "networking": networking, "tags": tags});
     lab.apply(&external.to_string()).await?;
 
@@ -204,9 +204,11 @@ async fn check_deletion_under_load(lab: &Lab) -> Result<()> {
             instance(lab, "web", &cached).await?;
         }
     };
+    external["networking"]["disableHostDNSEntry"] = true.into();
+    let withdrawn = external.to_string();
     tokio::select! {
         result = keep_calling => result,
-        result = lab.cli("delete externalservice third --yes --wait").ok() => result.map(drop),
+        result = lab.apply(&withdrawn) => result.map(drop),
     }
 }
 
