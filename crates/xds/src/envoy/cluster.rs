@@ -333,6 +333,12 @@ fn has_http_check(plan: &ClusterPlan) -> bool {
     check.is_some_and(|check| !matches!(check.probe, HealthProbe::Tcp { .. }))
 }
 
+/// Returns whether the proxy adds TLS to the connections to all servers of a cluster outside the mesh.
+fn originates_tls(plan: &ClusterPlan) -> bool {
+    let Discovery::Servers(servers) = &plan.discovery else { return false };
+    servers.iter().all(|server| server.tls.is_some())
+}
+
 fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
     // A gRPC server disconnects a client that pings as often as proxies do.
     let pings = plan.probes_peers && !plan.includes_unmeshed;
@@ -395,6 +401,11 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
         common_http_protocol_options: Some(common),
         outlier_detection: health::failed_responses(plan),
         upstream_protocol_options: Some(protocol),
+        http_filters: if pool.accepts_http2() && originates_tls(plan) {
+            super::http::use_https_scheme()
+        } else {
+            Vec::new()
+        },
         ..Default::default()
     };
     ("envoy.extensions.upstreams.http.v3.HttpProtocolOptions".to_owned(), pack(options))

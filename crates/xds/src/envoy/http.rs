@@ -10,6 +10,7 @@ use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
 use envoy_types::pb::envoy::extensions::filters::http::lua::v3::{Lua, LuaPerRoute, lua_per_route};
 use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::Rbac;
 use envoy_types::pb::envoy::extensions::filters::http::router::v3::Router;
+use envoy_types::pb::envoy::extensions::filters::http::upstream_codec::v3::UpstreamCodec;
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3 as hcm;
 use envoy_types::pb::envoy::extensions::http::early_header_mutation::header_mutation::v3::HeaderMutation as EarlyHeaderMutation;
 use envoy_types::pb::envoy::extensions::http::original_ip_detection::custom_header::v3::CustomHeaderConfig;
@@ -93,6 +94,21 @@ fn hide_mtls_from_scheme() -> TypedExtensionConfig {
         name: "envoy.http.early_header_mutation.header_mutation".to_owned(),
         typed_config: Some(pack(EarlyHeaderMutation { mutations: vec![mutation] })),
     }
+}
+
+/// Returns the filters of a cluster that sends HTTP/2 over TLS. Servers such as Kestrel reject the client's scheme there.
+///
+/// The connection manager could match the scheme to the transport, but would also do that for mTLS between proxies.
+pub(super) fn use_https_scheme() -> Vec<hcm::HttpFilter> {
+    let code = r#"function envoy_on_request(request)
+  request:headers():replace(":scheme", "https")
+end
+"#;
+    let lua = Lua { default_source_code: Some(inline_text(code.to_owned())), ..Default::default() };
+    vec![
+        http_filter("higuma.filters.http.scheme", pack(lua)),
+        http_filter("envoy.filters.http.upstream_codec", pack(UpstreamCodec {})),
+    ]
 }
 
 /// Leaves room for the headers that the caller's proxy adds. A request that only this proxy rejects would count as a

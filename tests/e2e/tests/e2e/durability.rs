@@ -56,8 +56,9 @@ impl Disk {
         Ok(())
     }
 
+    /// Continues with a copy of the image. A pinned file system still writes to its own when it is finally unmounted.
     async fn remount(&self) -> Result<()> {
-        self.mount_after("umount root").await
+        self.mount_after("umount root; cp --sparse=always image copy; mv copy image").await
     }
 
     /// Cuts the power as soon as `work` completes. Python starts first, because its startup time

@@ -6,8 +6,9 @@ use std::time::Duration;
 use higuma_e2e::*;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::server::conn::http1;
-use hyper_util::rt::TokioIo;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
 use rustls::server::WebPkiClientVerifier;
 use tokio::net::{TcpStream, UnixDatagram};
 use tokio::task::JoinSet;
@@ -18,6 +19,14 @@ use crate::support::{Authority, ExecExt as _, assert_omits};
 struct Server {
     port: u16,
     _task: JoinSet<()>,
+}
+
+/// Like Kestrel, rejects an HTTP/2 request whose scheme does not match its transport.
+async fn respond(request: hyper::Request<Incoming>) -> Result<hyper::Response<Full<Bytes>>> {
+    ensure!(request.uri().scheme_str() != Some("http"), "the scheme must be https");
+
+    let body = json!({"instance": "partner", "headers": format!("{:?}", request.headers())});
+    Ok(hyper::Response::new(Full::from(body.to_string())))
 }
 
 impl Server {
@@ -37,14 +46,12 @@ impl Server {
         task.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                let respond = hyper::service::service_fn(async |request: hyper::Request<Incoming>| {
-                    let body = json!({"instance": "partner", "headers": format!("{:?}", request.headers())});
-                    anyhow::Ok(hyper::Response::new(Full::<Bytes>::from(body.to_string())))
-                });
                 let handshake = acceptor.accept(stream);
                 connections.spawn(async move {
                     let stream = TokioIo::new(handshake.await?);
-                    anyhow::Ok(http1::Builder::new().serve_connection(stream, respond).await?)
+                    let server = auto::Builder::new(TokioExecutor::new());
+                    let served = server.serve_connection(stream, service_fn(respond)).await;
+                    served.map_err(anyhow::Error::from_boxed)
                 });
             }
         });
@@ -157,7 +164,7 @@ async fn external_services_work_with_and_without_egress() -> Result<()> {
         server.legacy("partner-tcp", json!({}), "key"),
         server.legacy(
             "regional",
-            json!({"kuma.io/protocol": "http", "kuma.io/zone": "west"}),
+            json!({"kuma.io/protocol": "http2", "kuma.io/zone": "west"}),
             "west",
         ),
         server.resource(&ca, "localhost"),
@@ -197,7 +204,7 @@ async fn check_calls(lab: &Lab, denied: u16) -> Result<()> {
         wait_status(lab, client, service, status).await?;
     }
     let headers = lab.upstream("web", "partner")?.get("/").await?.json()?["headers"].to_string();
-    ensure!(headers.contains(r#"\"host\": \"localhost\""#), "{headers}");
+    ensure!(headers.contains(r#"\"host\": \"localhost:"#), "{headers}");
     ["x-forwarded-client-cert", "x-kuma", "x-higuma"]
         .iter()
         .for_each(|name| assert_omits(&headers, name));
