@@ -110,7 +110,7 @@ fn probes_go_through_the_agent_and_keep_their_settings() {
     let container = &pod["spec"]["containers"][0];
     assert_eq!(
         container["livenessProbe"],
-        json!({"httpGet": {"port": 9001, "path": "/probes/9RmYlo3pRX6yOCArMwNsTh7L"}, "timeoutSeconds": 2})
+        json!({"httpGet": {"port": 15020, "path": "/probes/9RmYlo3pRX6yOCArMwNsTh7L"}, "timeoutSeconds": 2})
     );
     assert_eq!(container["lifecycle"], hook);
     assert!(pod["spec"]["initContainers"][0]["env"].to_string().contains("/$$(A)"));
@@ -121,7 +121,7 @@ fn pod_that_cannot_work_in_the_mesh_is_rejected() {
     let none = json!({});
     for (changes, container, error) in [
         (&none, &json!({"securityContext": {"runAsUser": 5678}}), "would bypass the mesh"),
-        (&none, &json!({"ports": [{"containerPort": 9001}]}), "needs port 9001"),
+        (&none, &json!({"ports": [{"containerPort": 15020}]}), "needs port 15020"),
         (&none, &json!({"readinessProbe": {"tcpSocket": {"port": "grpc"}}}), "has no port"),
         (&annotated("traffic.kuma.io/exclude-inbound-ports", "9-1"), &none, "expected ports"),
         (&annotated("kuma.io/reachable-backends", "refs: [{kind: Pod}]"), &none, "kind"),

@@ -90,7 +90,7 @@ servers() {
     local http='name: http, port: 80, targetPort: http, appProtocol: http'
     local tcp='name: tcp, port: 81, targetPort: 8081'
     service named 'app: nginx' "{$http}"
-    service ports 'app: nginx' "{$http}, {$tcp}"
+    service ports 'app: nginx' "{$http}, {$tcp}, {name: console, port: 9001}"
     service headless 'app: nginx' '{port: 8080, appProtocol: http}' 'clusterIP: None'
     service unready 'app: unready' "{$http}" 'publishNotReadyAddresses: true'
     service local 'app: nginx' "{$http}" 'internalTrafficPolicy: Local'

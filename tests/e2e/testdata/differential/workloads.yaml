@@ -256,6 +256,7 @@
 - {name: service-named-target-port, only: kubernetes, call: http named.$DOMAIN, expect: hello}
 - {name: service-short-name, only: kubernetes, call: http named.servers, expect: hello}
 - {name: service-several-ports, only: kubernetes, call: 'http ports.$DOMAIN:{80,81}', expect: hello hello}
+- {name: service-undeclared-port, only: kubernetes, call: 'http ports.$DOMAIN:9001', expect: hello}
 - {name: service-headless, only: kubernetes, call: 'http headless.$DOMAIN:8080', expect: hello}
 - {name: service-not-ready-addresses, only: kubernetes, pace: once, call: http unready.$DOMAIN, expect: hello}
 - {name: service-external-name, only: kubernetes, call: http alias.$DOMAIN, expect: hello}

@@ -95,7 +95,7 @@ async fn wait_for_release(cluster: &Cluster, namespace: &str) -> Result<()> {
 async fn check_drain_hook(cluster: &Cluster) -> Result<()> {
     let pod = cluster.run("kubectl -n shop get pods -l app=api -o jsonpath={..podIP}").await?;
     for (timeout, expected) in [(15, 10..17), (2, 2..5)] {
-        let url = format!("{}:9001/drained?timeout={timeout}", pod.trim());
+        let url = format!("{}:15020/drained?timeout={timeout}", pod.trim());
         let curl = format!("curl -sSf --noproxy '*' '{url}'");
         let started = tokio::time::Instant::now();
         cluster.on_node(&curl).await?;

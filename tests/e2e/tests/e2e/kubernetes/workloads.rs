@@ -339,7 +339,7 @@ async fn check_injection(cluster: &Cluster) -> Result<()> {
         Vec::from_iter(paths.split_whitespace().filter(|path| path.starts_with("/probes/")));
     ensure!(paths.len() == 3, "{paths:?}");
     let probes = format!(
-        "for path in {}; do wget -qO- {pod_ip}:9001$path || exit; done; ! wget -qO- {pod_ip}:9001/probes/0",
+        "for path in {}; do wget -qO- {pod_ip}:15020$path || exit; done; ! wget -qO- {pod_ip}:15020/probes/0",
         paths.join(" ")
     );
     cluster.on_node(&format!("alias wget='busybox wget'\n{probes}")).await?;
