@@ -8,11 +8,8 @@ use higuma_model::{Kind, Metric, QuotaScope, Resource, Snapshot, quota_remedy};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
-use crate::api::switch;
 use crate::desired::GENERATED_KINDS;
-use crate::objects::{
-    INJECTION_LABEL, Manifest, Namespace, ObjectKey, Pod, REPLACED_CLUSTERS, Service, Slice,
-};
+use crate::objects::{Manifest, Namespace, ObjectKey, Pod, REPLACED_CLUSTERS, Service, Slice};
 use crate::placement::Placement;
 
 /// The objects of one type.
@@ -168,13 +165,6 @@ pub struct NamespaceWarning {
     pub reason: String,
 }
 
-/// Returns whether a pod has no sidecar, although a replacement in a namespace with injection would get one.
-fn lacks_sidecar(pod: &Pod) -> bool {
-    let label = pod.labels.get(INJECTION_LABEL);
-    let opts_out = label.and_then(|value| switch(value)) == Some(false);
-    !(pod.has_proxy || pod.uses_host_network || pod.is_terminating || opts_out)
-}
-
 impl Cluster {
     /// Returns the namespaces with injection that need more than their quota `services`.
     pub fn oversized_namespaces(&self, placement: &Placement) -> Vec<NamespaceWarning> {
@@ -211,7 +201,7 @@ impl Cluster {
             }
 
             let mut pods = self.pods.find(name, String::new());
-            if let Some((pod_name, _)) = pods.find(|(_, pod)| lacks_sidecar(pod)) {
+            if let Some((pod_name, _)) = pods.find(|(_, pod)| pod.lacks_sidecar()) {
                 let reason = format!(
                     "it has sidecar injection, but pods such as {pod_name} have no sidecar and \
                      accept calls from anyone"

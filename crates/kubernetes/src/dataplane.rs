@@ -16,8 +16,10 @@ use serde_json::{Value, json};
 
 use crate::api::{check_length, port, reachable_backends, split, switch};
 use crate::cluster::Cluster;
+use crate::conflicts::PortConflict;
 use crate::objects::{
-    ALLOWED_SERVICES, EndpointState, PROTOCOLS, Pod, SERVICE_NAME, Service, protocol,
+    ALLOWED_SERVICES, EndpointState, INJECTION_LABEL, PROTOCOLS, Pod, SERVICE_NAME, Service,
+    protocol,
 };
 use crate::placement::Placement;
 use crate::rollout::{awaits_replacement, published_services};
@@ -35,6 +37,8 @@ pub(crate) const DIRECT_ACCESS: &str = "kuma.io/direct-access-services";
 pub(crate) const REACHABLE_SERVICES: &str = "kuma.io/transparent-proxying-reachable-services";
 pub(crate) const REACHABLE_BACKENDS: &str = "kuma.io/reachable-backends";
 pub(crate) const IP_FAMILY_MODE: &str = "kuma.io/transparent-proxying-ip-family-mode";
+pub(crate) const PROBE_PROXY_PORT: &str = "kuma.io/application-probe-proxy-port";
+pub(crate) const BUILTIN_DNS_PORT: &str = "kuma.io/builtin-dns-port";
 
 /// The name of the zone ingresses' Service and service account.
 const INGRESS: &str = "higuma-ingress";
@@ -42,8 +46,17 @@ const INGRESS_PORT: u16 = 10_001;
 /// The name of the zone egresses' service account.
 const EGRESS: &str = "higuma-egress";
 const EGRESS_PORT: u16 = 10_002;
-pub(crate) const REDIRECT_PORTS: [u16; 2] =
-    [TransparentProxying::DEFAULT_INBOUND_PORT, TransparentProxying::DEFAULT_OUTBOUND_PORT];
+/// The default port on which the agent answers the kubelet. Kuma's 9001 is also that of common applications, whose pods
+/// need not declare it.
+pub(crate) const PROBE_PORT: u16 = 15_020;
+const DNS_PORT: u16 = TransparentProxying::DEFAULT_DNS_PORT;
+/// The ports on which a sidecar listens, unless annotations move them.
+pub(crate) const DEFAULT_SIDECAR_PORTS: [u16; 4] = [
+    PROBE_PORT,
+    DNS_PORT,
+    TransparentProxying::DEFAULT_INBOUND_PORT,
+    TransparentProxying::DEFAULT_OUTBOUND_PORT,
+];
 /// Maximum number of a pod's labels that become tags, leaving room for the computed ones.
 const MAX_LABEL_TAGS: usize = 48;
 /// Each range is compared with each port of a Service. Further ones only leave unused inbounds.
@@ -119,9 +132,25 @@ impl Pod {
         value == "provided" || switch(value) == Some(true)
     }
 
+    /// Returns whether it has no sidecar, although a replacement in a namespace with injection would get one.
+    pub(crate) fn lacks_sidecar(&self) -> bool {
+        let label = self.labels.get(INJECTION_LABEL);
+        let opts_out = label.and_then(|value| switch(value)) == Some(false);
+        !(self.has_proxy || self.uses_host_network || self.is_terminating || opts_out)
+    }
+
     /// Returns whether it runs a zone ingress or a zone egress.
     pub(crate) fn is_zone_proxy(&self) -> bool {
         self.labels.get(PROXY_LABEL).is_some_and(|proxy| proxy == "ingress" || proxy == "egress")
+    }
+
+    /// Returns the ports on which its sidecar listens, or would listen.
+    pub(crate) fn sidecar_ports(&self) -> [u16; 4] {
+        DEFAULT_SIDECAR_PORTS.map(|port| match port {
+            PROBE_PORT => self.annotation(PROBE_PROXY_PORT).parse().unwrap_or(port),
+            DNS_PORT => self.annotation(BUILTIN_DNS_PORT).parse().unwrap_or(port),
+            _ => port,
+        })
     }
 
     /// Returns the inbound ports that bypass the proxy.
@@ -566,12 +595,11 @@ impl Builder<'_> {
                     stored_port(&stored, name, of.port)
                 };
                 let Some(port) = target else { continue };
-                if excluded.iter().any(|range| range.contains(&port)) {
+                if pod.sidecar_ports().contains(&port) {
+                    self.problems.push(PortConflict { service: name, port }.to_string());
                     continue;
                 }
-                if REDIRECT_PORTS.contains(&port) {
-                    self.problems
-                        .push(format!("Service {name} cannot use the proxy's own port {port}"));
+                if excluded.iter().any(|range| range.contains(&port)) {
                     continue;
                 }
 

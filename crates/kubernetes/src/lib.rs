@@ -13,6 +13,7 @@ mod api;
 mod chart;
 mod cluster;
 mod collection;
+mod conflicts;
 mod container_patch;
 mod crd;
 mod dataplane;

@@ -7,7 +7,7 @@ use higuma_model::{Key, Kind, Metric, QuotaScope, Quotas, Snapshot, quota_remedy
 use serde::Deserialize;
 
 use crate::cluster::{Cluster, NamespaceWarning};
-use crate::dataplane::{POD_NAME_LABEL, POD_UID_LABEL, REDIRECT_PORTS};
+use crate::dataplane::{POD_NAME_LABEL, POD_UID_LABEL};
 use crate::objects::Pod;
 
 /// The pods of one namespace. Each takes about 200 bytes in its clients.
@@ -46,7 +46,7 @@ pub(crate) fn meshed_pods(
 
         let excluded = pod.excluded_ports();
         ports.retain(|_, port| !excluded.iter().any(|range| range.contains(port)));
-        ports.retain(|_, port| !REDIRECT_PORTS.contains(port));
+        ports.retain(|_, port| !pod.sidecar_ports().contains(port));
 
         // Until a running proxy listens on a new port, it would pass TLS through to the application.
         let key = Key::new(Kind::Dataplane, pod.mesh(), &format!("{name}.{namespace}"));

@@ -591,7 +591,7 @@ fn skipped(propagation: &Propagation) -> Vec<Finding> {
             if resource.r#type == SkippedResource::NAMESPACE {
                 let message =
                     format!("namespace {} of zone {name}: {}", resource.name, resource.reason);
-                let fix = "restart its pods, but only once it is within its quotas";
+                let fix = "restart its pods, but first resolve any excess of a quota and any conflict of ports";
                 findings.push(finding(Status::Warning, message, fix));
                 continue;
             }

@@ -154,7 +154,7 @@ impl World {
             .filter(|_| !state.needs_replan && !state.has_direct_access)?;
         let update = |endpoints: &Endpoints| (ResourceType::Endpoints, envoy::endpoints(endpoints));
         if proxy.kind == ProxyKind::Egress {
-            return (!service.facts.is_remote).then(Vec::new);
+            return (!service.leaves_zone()).then(Vec::new);
         }
         if proxy.kind == ProxyKind::Ingress {
             if !self.mesh(mesh)?.mtls.takes_tls {

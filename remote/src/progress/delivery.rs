@@ -63,6 +63,7 @@ impl Delivery {
             let cluster = watcher.cluster().borrow().clone();
             let mut namespaces = cluster.oversized_namespaces(watcher.placement());
             namespaces.extend(higuma_kubernetes::namespaces_with_omitted_pods(&view.snapshot));
+            namespaces.extend(cluster.namespaces_with_port_conflicts(watcher.placement()));
             namespaces.extend(cluster.namespaces_with_uninjected_pods(watcher.placement()));
             all.extend(skipped::describe_objects(&zone.role, cluster.rejected_objects()));
             all.extend(skipped::describe_namespaces(&zone.role, namespaces));

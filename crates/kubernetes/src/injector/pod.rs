@@ -9,12 +9,12 @@ use higuma_model::{DEFAULT_MESH, labels};
 use higuma_serve::flags;
 use serde_json::{Value, json};
 
-use super::probes::{self, PROBE_PORT};
+use super::probes;
 use super::{cni, revert};
 use crate::api::{check_length, items, reachable_backends, split, switch, text};
 use crate::dataplane::{
-    DIRECT_ACCESS, EXCLUDE_INBOUND_PORTS, GATEWAY, IP_FAMILY_MODE, PROXY_LABEL, REACHABLE_BACKENDS,
-    REACHABLE_SERVICES,
+    BUILTIN_DNS_PORT, DIRECT_ACCESS, EXCLUDE_INBOUND_PORTS, GATEWAY, IP_FAMILY_MODE, PROBE_PORT,
+    PROBE_PROXY_PORT, PROXY_LABEL, REACHABLE_BACKENDS, REACHABLE_SERVICES,
 };
 use crate::objects::INJECTION_LABEL;
 use crate::token::AUDIENCE;
@@ -35,7 +35,6 @@ pub(super) const DATAPLANE_ANNOTATION: &str = "higuma.io/dataplane";
 pub(super) const CONTAINER_PATCHES: &str = "kuma.io/container-patches";
 const EXCLUDE_OUTBOUND_PORTS: &str = "traffic.kuma.io/exclude-outbound-ports";
 const ENV_VARS: &str = "kuma.io/sidecar-env-vars";
-const PROBE_PROXY_PORT: &str = "kuma.io/application-probe-proxy-port";
 const BUILTIN_DNS: &str = "kuma.io/builtin-dns";
 const WAIT_FOR_DRAIN: &str = "higuma.io/wait-for-drain";
 
@@ -69,7 +68,7 @@ const ANNOTATIONS: [(&str, Check, &str); 24] = [
     (PROBE_PROXY_PORT, (is_port, "a port; to keep a probe as it is, make it an exec probe"), ""),
     (BUILTIN_DNS, SWITCH, ""),
     (WAIT_FOR_DRAIN, SWITCH, ""),
-    ("kuma.io/builtin-dns-port", PORT, "HIGUMA_DNS_PORT"),
+    (BUILTIN_DNS_PORT, PORT, "HIGUMA_DNS_PORT"),
     ("kuma.io/envoy-admin-port", PORT, ""),
     (
         "kuma.io/envoy-log-level",

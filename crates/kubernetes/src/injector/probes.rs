@@ -9,9 +9,6 @@ use serde_json::{Value, json};
 
 use crate::api::{items, port, text};
 
-/// The default port on which the agent answers the kubelet. Kuma's 9001 is also that of common applications, whose pods
-/// need not declare it.
-pub(crate) const PROBE_PORT: u16 = 15_020;
 /// The timeout for a lifecycle hook, which has none of its own.
 const HOOK_TIMEOUT_SECONDS: u64 = 3600;
 /// The default of `terminationGracePeriodSeconds`.

@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use super::cni;
 use super::pod::{CA_ANNOTATION, DATAPLANE_ANNOTATION, INIT, SIDECAR};
-use super::probes::{HANDLERS, MAX_HOOK_SECONDS, PROBE_PORT};
+use super::probes::{HANDLERS, MAX_HOOK_SECONDS};
 use crate::CONTROL_PLANE_SERVICE;
 use crate::api::{items, text};
-use crate::dataplane::PROXY_LABEL;
+use crate::dataplane::{PROBE_PORT, PROXY_LABEL};
 
 /// Marks an injected pod. The chart's webhook for copies repeats the name.
 const IDENTITY_VOLUME: &str = "higuma-identity";

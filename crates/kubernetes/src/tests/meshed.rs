@@ -175,3 +175,39 @@ fn warns_about_pods_that_missed_their_injection() {
         assert_eq!(warnings("enabled", &pod), [], "{pod}");
     }
 }
+
+#[test]
+fn warns_about_service_that_targets_a_port_of_the_sidecar() {
+    let placement = Placement::new(Role::Standalone("east".into()), "system".to_owned(), &[]);
+    let labels = json!({"kuma.io/sidecar-injection": "enabled"});
+    let namespace = json!({"metadata": {"name": "shop", "labels": labels}});
+    let mut service = service();
+    service["spec"]["ports"][0]["targetPort"] = 15020.into();
+    let with_pods = |pods: &[Value]| Cluster {
+        namespaces: table(std::slice::from_ref(&namespace)),
+        services: table(std::slice::from_ref(&service)),
+        pods: table(pods),
+        ..cluster()
+    };
+    let register = |cluster: &Cluster| {
+        cluster.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged)
+    };
+    let conflict = "Service api cannot use the proxy's own port 15020";
+
+    let old = json!({
+        "metadata": {"namespace": "shop", "name": "old", "uid": "pod-2", "labels": {"app": "api"}},
+        "status": {"conditions": [{"type": "Ready", "status": "True"}]},
+    });
+    let before = with_pods(std::slice::from_ref(&old));
+    assert!(before.namespaces_with_port_conflicts(&placement)[0].reason.contains(conflict));
+
+    let joined = with_pods(&[pod()]);
+    assert!(register(&joined).unwrap().problems[0].contains(conflict));
+    assert_eq!(joined.namespaces_with_port_conflicts(&placement).len(), 1);
+
+    let mut moved = pod();
+    moved["metadata"]["annotations"] = json!({"kuma.io/application-probe-proxy-port": "15021"});
+    let proxy = register(&with_pods(&[old, moved.clone()])).unwrap();
+    assert_eq!(proxy.document.spec["networking"]["inbound"][0]["port"], 15020);
+    assert_eq!(with_pods(&[moved]).namespaces_with_port_conflicts(&placement), []);
+}

@@ -41,7 +41,7 @@ pub struct AvailableService {
     pub tags: Tags,
     pub instances: u32,
     pub mesh: String,
-    /// The ports on which the service's applications listen.
+    /// The ports on which the service's applications listen. An external server has none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
     /// The calling services, or `*`, of permissions that only the ingress's zone can evaluate.

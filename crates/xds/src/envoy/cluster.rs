@@ -334,7 +334,7 @@ fn has_http_check(plan: &ClusterPlan) -> bool {
 }
 
 /// Returns whether the proxy adds TLS to the connections to all servers of a cluster outside the mesh.
-fn originates_tls(plan: &ClusterPlan) -> bool {
+fn has_only_tls_servers(plan: &ClusterPlan) -> bool {
     let Discovery::Servers(servers) = &plan.discovery else { return false };
     servers.iter().all(|server| server.tls.is_some())
 }
@@ -401,7 +401,7 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
         common_http_protocol_options: Some(common),
         outlier_detection: health::failed_responses(plan),
         upstream_protocol_options: Some(protocol),
-        http_filters: if pool.accepts_http2() && originates_tls(plan) {
+        http_filters: if pool.accepts_http2() && has_only_tls_servers(plan) {
             super::http::use_https_scheme()
         } else {
             Vec::new()

@@ -47,7 +47,7 @@ pub(super) fn limit(
     if revision >= ListenerRevision::V2 && knows_age {
         options.max_connection_duration = seconds(MAX_AGE_SECS);
         manager.drain_timeout = seconds(DRAIN_SECS);
-        manager.http_filters.splice(..0, [record_age(), drain_after_late_request()]);
+        manager.http_filters.splice(..0, [record_age(), drain_old_connection()]);
     } else {
         options.max_connection_duration = seconds(RECONNECT_AGE_SECS);
     }
@@ -66,7 +66,7 @@ fn record_age() -> HttpFilter {
 
 /// An HTTP/1.1 connection closes right after its last response, and Envoy discards the end of it if the client pauses for
 /// a second. So that connection waits for a response that cannot be left in Envoy's buffer.
-fn drain_after_late_request() -> HttpFilter {
+fn drain_old_connection() -> HttpFilter {
     let code = format!(
         r#"local function is_short(headers)
   local status = headers:get(":status")

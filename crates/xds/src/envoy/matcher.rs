@@ -22,7 +22,7 @@ use envoy_types::pb::xds::r#type::matcher::v3::{Matcher, RegexMatcher, StringMat
 use super::message::pack;
 use super::tls;
 use crate::names::{self, ZonalSni};
-use crate::plan::EgressChain;
+use crate::plan::{EgressChain, SniPattern};
 use crate::world::Fallback;
 
 /// With both chains, proxies are recognized by their ALPN. An application's own TLS counts as plaintext.
@@ -77,12 +77,34 @@ pub(super) fn egress(chains: &[EgressChain], others: Matcher) -> Matcher {
     if chains.is_empty() {
         return others;
     }
-    let exact = chains.iter().map(|chain| (MatchPattern::Exact(chain.sni.to_string()), chain));
-    let similar = chains.iter().filter_map(|chain| Some((regex(chain.pattern.as_ref()?), chain)));
-    let all = exact
-        .chain(similar)
-        .map(|(pattern, chain)| when(pack(ServerNameInput {}), pattern, select(chain_name(chain))));
-    Matcher { matcher_type: Some(first_of(all)), on_no_match: Some(Box::new(nested(others))) }
+
+    let mut matchers = Vec::new();
+    for chain in chains {
+        let exact = MatchPattern::Exact(chain.sni.to_string());
+        matchers.push(when(pack(ServerNameInput {}), exact, select(chain_name(chain))));
+    }
+    for chain in chains {
+        let Some(pattern) = &chain.pattern else { continue };
+        matchers.push(FieldMatcher {
+            predicate: Some(sni_matches(pattern)),
+            on_match: Some(select(chain_name(chain))),
+        });
+    }
+    Matcher { matcher_type: Some(first_of(matchers)), on_no_match: Some(Box::new(nested(others))) }
+}
+
+fn sni_matches(pattern: &SniPattern) -> Predicate {
+    let matches = |expression: &str| is(pack(ServerNameInput {}), regex(expression));
+    if pattern.excluded.is_empty() {
+        return matches(&pattern.included);
+    }
+
+    let mut predicate = vec![matches(&pattern.included)];
+    for excluded in &pattern.excluded {
+        let negation = MatchType::NotMatcher(Box::new(matches(excluded)));
+        predicate.push(Predicate { match_type: Some(negation) });
+    }
+    Predicate { match_type: Some(MatchType::AndMatcher(PredicateList { predicate })) }
 }
 
 pub(super) fn chain_name(chain: &EgressChain) -> String {

@@ -30,13 +30,15 @@ use super::ingress::ROUTE_BYTES;
 use super::{
     Address, Authorization, Availability, ClusterPlan, Direction, Discovery, EgressChain,
     FilterKind, FilterPlan, Handler, HttpPlan, ListenerPlan, PRIVATE_HEADERS, ProxyPlan,
-    RouteAccess, RouteTable, WholeProxy, health_check_keys, policy_key,
+    RouteAccess, RouteTable, SniPattern, WholeProxy, health_check_keys, policy_key,
 };
 use crate::cache::Shared;
 use crate::moves::PermittedServers;
 use crate::names::ZonalSni;
 use crate::proxy::{Identity, Problem, Proxy};
-use crate::world::{Fallback, MeshWorld, Preference, RouteBudget, Service, World};
+use crate::world::{
+    Endpoints, Fallback, MeshWorld, Preference, RouteBudget, Service, SniRoute, Takeover, World,
+};
 use crate::{envoy, names};
 
 /// Estimates of Envoy's memory for a server, for its TLS context with a host's CAs, and for a matcher
@@ -493,13 +495,22 @@ impl Egress<'_> {
                 continue;
             }
             self.passthrough.insert(name.clone(), route.fallback.clone());
-            let cluster = ClusterPlan {
-                mesh: Some(service.settings.mesh.clone()),
-                ..ClusterPlan::passthrough(name, &route.name).with_share_of(self.proxy)
-            };
-            self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
-            self.plan.endpoints.push(endpoints);
+            self.add_passthrough_cluster(service, route, endpoints);
         }
+    }
+
+    fn add_passthrough_cluster(
+        &mut self,
+        service: &Service,
+        route: &SniRoute,
+        endpoints: Arc<Endpoints>,
+    ) {
+        let cluster = ClusterPlan {
+            mesh: Some(service.settings.mesh.clone()),
+            ..ClusterPlan::passthrough(&endpoints.name, &route.name).with_share_of(self.proxy)
+        };
+        self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
+        self.plan.endpoints.push(endpoints);
     }
 
     /// Returns the SNI of a new chain. Two that differ only in case get none, because their traffic
@@ -536,7 +547,7 @@ impl Egress<'_> {
 
         let rate_bytes = per_second(HEALTH_CHECK_BYTES, check.interval.min(check.idle_interval));
         let mut address_bytes = check.probe.weight() * rate_bytes.max(CHECK_CONNECTION_BYTES);
-        if originates_tls(&cluster) {
+        if has_tls_server(&cluster) {
             address_bytes = address_bytes.max(TLS_CHECK_CONNECTION_BYTES);
         }
         let bytes = address_count(&cluster) * address_bytes
@@ -632,6 +643,24 @@ impl Egress<'_> {
         self.plan.report(Problem::new(service, message));
     }
 
+    /// Passes a subset that has left its external servers to its instances in this zone, unless it has a route to
+    /// other zones. That serves the sidecars that have yet to get those instances.
+    fn add_local_route(&mut self, service: &Service, tags: &Tags) {
+        let sni = names::sni(&service.settings.mesh, &service.name, tags).to_ascii_lowercase();
+        let routes = service.sni_routes();
+        let Ok(position) = routes.binary_search_by(|route| (*route.sni).cmp(&sni)) else { return };
+
+        let route = &routes[position];
+        if sni.len() <= names::MAX_SNI_BYTES && !self.passthrough.contains_key(&route.sni) {
+            self.passthrough.insert(route.sni.clone(), None);
+            self.add_passthrough_cluster(
+                service,
+                route,
+                route.endpoints.without(&self.plan.loop_addresses),
+            );
+        }
+    }
+
     /// Adds the filter chain for a subset's servers. The egress acts as their sidecar.
     fn add_external(
         &mut self,
@@ -644,6 +673,17 @@ impl Egress<'_> {
         servers.retain(|server| !server.is_elsewhere(self.world.zone()));
         let mesh_name = &service.settings.mesh;
         let Some(first) = servers.first() else { return };
+
+        let locality = outbound.cluster.locality.as_deref();
+        let takeover = service.takeover(tags, locality);
+        for problem in servers.iter().filter_map(|server| takeover.problem(server)) {
+            self.plan.report(problem);
+        }
+        if takeover == Takeover::Complete {
+            self.add_local_route(service, tags);
+            return;
+        }
+
         let Some(sni) = self.claim(names::sni(mesh_name, &service.name, tags), &first.key) else {
             return;
         };
@@ -743,9 +783,13 @@ impl Egress<'_> {
         }
 
         let is_full = service.is_tag() && first.tags.len() == tags.len() + 1;
+        let pattern = is_full.then(|| SniPattern {
+            included: names::subset_snis(mesh_name, &service.name, tags),
+            excluded: service.snis_taken_over(tags, locality),
+        });
         let chain = EgressChain {
             sni,
-            pattern: is_full.then(|| names::subset_snis(mesh_name, &service.name, tags)),
+            pattern,
             mtls,
             tls: tls.cloned(),
             connection_limit: inbound.connection_limit,
@@ -850,7 +894,7 @@ fn address_count(cluster: &ClusterPlan) -> u64 {
     (servers.len() - names + names * MAX_FILTERED_ADDRESSES) as u64
 }
 
-fn originates_tls(cluster: &ClusterPlan) -> bool {
+fn has_tls_server(cluster: &ClusterPlan) -> bool {
     let Discovery::Servers(servers) = &cluster.discovery else { return false };
     servers.iter().any(|server| server.tls.is_some())
 }

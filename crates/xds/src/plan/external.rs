@@ -13,7 +13,7 @@ use super::cluster::MirrorLimits;
 use super::{ClusterPlan, Discovery, HttpPool, HttpVersion, Sidecar, UnmeshedAccess, UpstreamTls};
 use crate::names;
 use crate::proxy::{HostPolicy, ListenerRevision, Problem, Proxy};
-use crate::world::{External, Service, ServiceFacts};
+use crate::world::{External, Service, ServiceFacts, Takeover};
 
 /// Request headers that describe the mesh, and must not leave it.
 pub(crate) const PRIVATE_HEADERS: &[&str] =
@@ -182,13 +182,12 @@ impl Sidecar<'_> {
         let facts = service.map(|service| &service.facts);
         let (mut servers, problems) =
             facts.map(|facts| facts.servers(&to.tags)).unwrap_or_default();
-        let own_zone = self.world.zone();
-        let may_call = |zone: &str| {
-            let locality = settings.locality.as_ref();
-            zone == own_zone || locality.is_none_or(|it| it.priority(own_zone, zone).is_some())
-        };
-        let direct = service
-            .filter(|it| !it.settings.uses_egress && !it.facts.has_instances(&to.tags, may_call));
+        let locality = settings.locality.as_deref();
+        let takeover = service.map_or(Takeover::None, |it| it.takeover(&to.tags, locality));
+        used.problems.extend(servers.iter().filter_map(|server| takeover.problem(server)));
+
+        let direct =
+            service.filter(|it| !it.settings.uses_egress && takeover != Takeover::Complete);
         let mut cluster = if let Some((service, first)) = direct.zip(servers.first()) {
             let access = first.access.get(self.mesh);
             let is_permitted = self.is_permitted(access);
@@ -196,23 +195,11 @@ impl Sidecar<'_> {
             used.system_roots.clone_from(&self.proxy.system_roots);
             used.host = Some(self.proxy.host);
             used.problems.extend(problems);
-            if service.facts.has_instances(&to.tags, |_| true) {
-                let message = "must not be deleted yet: a load balancing strategy keeps some callers \
-                               from the zones of the Dataplanes that replace it";
-                used.problems.extend(servers.iter().map(|it| Problem::new(&it.key, message)));
-            }
             servers.retain(|_| is_permitted);
             used.servers.extend(servers.iter().map(|server| fnv1a(server.key.to_string().bytes())));
             let report = |problem| used.problems.push(problem);
             ClusterPlan::external(&name, &servers, settings, service, self.proxy, report)
         } else {
-            if service.is_some_and(|service| !service.settings.uses_egress) {
-                let message = "gets calls only while its service has no running Dataplane, as during \
-                               a restart: delete it if the service has moved into the mesh for all zones";
-                used.problems
-                    .extend(servers.iter().map(|server| Problem::new(&server.key, message)));
-            }
-
             let mut services =
                 Vec::from_iter(facts.into_iter().flat_map(|it| it.identities.iter().cloned()));
             services.extend(services.is_empty().then(|| to.service.clone()));

@@ -43,7 +43,7 @@ pub(crate) use outbound::{BoundOutbound, Discarded, Outbound};
 pub(crate) use resources::{
     Address, Authorization, Availability, Direction, EgressChain, FilterKind, FilterPlan, Handler,
     HostnamePlan, HttpPlan, InboundFallback, ListenerPlan, Refusal, RouteAccess, RouteTable,
-    Unmatched, UnmeshedAccess, VipAction, VipMatch, VipRule,
+    SniPattern, Unmatched, UnmeshedAccess, VipAction, VipMatch, VipRule,
 };
 pub(crate) use whole::WholeProxy;
 

@@ -192,8 +192,8 @@ impl Authorization {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct EgressChain {
     pub(crate) sni: Arc<str>,
-    /// A regular expression for further SNIs that have no chain of their own.
-    pub(crate) pattern: Option<String>,
+    /// Further SNIs that have no chain of their own.
+    pub(crate) pattern: Option<SniPattern>,
     pub(crate) mtls: Authorization,
     pub(crate) tls: Option<Arc<TlsParams>>,
     pub(crate) connection_limit: Option<Rate>,
@@ -201,6 +201,13 @@ pub(crate) struct EgressChain {
     pub(crate) handler: Handler,
     /// For TCP, only the draining connections of an earlier HTTP chain use them. Those need the current permissions too.
     pub(crate) routes: Shared<RouteTable>,
+}
+
+/// The SNIs that match one regular expression, and none of some others.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct SniPattern {
+    pub(crate) included: String,
+    pub(crate) excluded: Vec<String>,
 }
 
 impl EgressChain {

@@ -8,7 +8,7 @@ use higuma_model::{MAX_AVAILABLE_SERVICES_BYTES, Metric, QuotaScope, fair_order,
 use higuma_policy::services::ServiceId;
 
 use super::affected::ServiceKey;
-use super::service::MAX_PORTS;
+use super::service::{MAX_PORTS, Members};
 use super::{Ingress, World};
 
 /// Maximum number of published tag sets, equal to the length limit for lists.
@@ -81,7 +81,11 @@ fn details(world: &World, mesh: &str, tags: &Tags) -> (Vec<u16>, Vec<String>) {
     let (Some(mesh), Some(service)) = (world.mesh(mesh), tags.get(SERVICE_TAG)) else {
         return Default::default();
     };
-    let ports = mesh.members.get(service.as_str()).into_iter().flat_map(|all| all.ports.keys());
+
+    // Other zones recognize external servers by their lack of ports. A Dataplane can have the same tags.
+    let has_dataplane = |all: &&Members| all.sets.get(tags).is_some_and(|count| count.ready > 0);
+    let members = mesh.members.get(service.as_str()).filter(has_dataplane);
+    let ports = members.into_iter().flat_map(|all| all.ports.keys());
     let callers = mesh.callers.get(service.as_str()).into_iter().flat_map(|all| &all.published);
     (ports.take(MAX_PORTS).copied().collect(), callers.cloned().collect())
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use higuma_meter::Steps;
 use higuma_model::spec::{EGRESS_IDENTITY, PROTOCOL_TAG, SERVICE_TAG, Tags, ZONE_TAG};
 use higuma_model::{Backing, CaSecrets, Key, Kind, is_internal_secret};
+use higuma_policy::plan::Locality;
 use higuma_policy::services::{ExternalEndpoint, ExternalServers, Origination, Pem, Source};
 use higuma_policy::{Destination, PolicyRole, Protocol, Selection, Services as _, subset_tags};
 use rustls::RootCertStore;
@@ -20,6 +21,7 @@ use super::affected::MATCHING_STEPS;
 use super::egress::Egress;
 use super::permissions::{LazyAccess, PermissionCache};
 use super::service::{Instance, MAX_PORTS, Members, Service, ServiceFacts, includes};
+use crate::names;
 use crate::plan::policy_key;
 use crate::proxy::Problem;
 
@@ -41,6 +43,34 @@ pub(crate) struct External {
     /// Its inbound policies, and the callers that they allow.
     pub(crate) selection: Selection,
     pub(crate) access: Arc<LazyAccess>,
+}
+
+/// Whether the instances of a subset have replaced its external servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Takeover {
+    /// It has no instance that has started.
+    None,
+    /// A load balancing strategy keeps the client from all zones with instances.
+    Unreachable,
+    Complete,
+}
+
+impl Takeover {
+    /// Returns what the operator must know about one of the subset's servers.
+    pub(crate) fn problem(self, server: &External) -> Option<Problem> {
+        let message = match self {
+            Self::None => return None,
+            Self::Unreachable => {
+                "must not be deleted yet: a load balancing strategy keeps some callers from the zones of the \
+                 Dataplanes that replace it"
+            }
+            Self::Complete => {
+                "gets calls only while its service has no running Dataplane, as during a restart: delete it \
+                 if the service has moved into the mesh for all zones"
+            }
+        };
+        Some(Problem::new(&server.key, message))
+    }
 }
 
 /// What the external services of a mesh share during one update.
@@ -91,10 +121,53 @@ impl Service {
             let ports = externals.iter().flat_map(|it| &it.endpoints).map(|endpoint| endpoint.port);
             self.ports.extend(ports.collect::<BTreeSet<_>>().into_iter().take(MAX_PORTS));
         }
-        let tag_sets =
-            if self.settings.uses_egress { BTreeSet::new() } else { self.started_tag_sets() };
+        let tag_sets = self.started_tag_sets(&externals);
         let protocol = Some(self.facts.protocol.map_or(protocol, |own| own.min(protocol)));
         self.facts = Arc::new(ServiceFacts { protocol, externals, tag_sets, ..facts });
+    }
+
+    /// Returns whether clients with this `locality` call the instances of a subset instead of its external servers.
+    pub(crate) fn takeover(&self, tags: &Tags, locality: Option<&Locality>) -> Takeover {
+        if self.facts.has_instances(tags, |zone| self.may_call(zone, locality)) {
+            Takeover::Complete
+        } else if self.facts.has_instances(tags, |_| true) {
+            Takeover::Unreachable
+        } else {
+            Takeover::None
+        }
+    }
+
+    /// Returns regular expressions for the SNIs of those subsets of `tags` that instances have taken over.
+    pub(crate) fn snis_taken_over(&self, tags: &Tags, locality: Option<&Locality>) -> Vec<String> {
+        let mut common_sets = BTreeSet::new();
+        for set in &self.facts.tag_sets {
+            if set.get(ZONE_TAG).is_none_or(|zone| self.may_call(zone, locality)) {
+                higuma_meter::charge(tags.len());
+                let common = tags.iter().filter(|(key, value)| set.get(*key) == Some(*value));
+                let common = common.map(|(key, value)| (key.clone(), value.clone()));
+                common_sets.insert(Tags::from_iter(common));
+            }
+        }
+
+        let pattern = |common| names::subset_snis(&self.settings.mesh, &self.name, common);
+        common_sets.iter().map(pattern).collect()
+    }
+
+    /// Returns whether this zone's ingress may forward a subset to the egresses.
+    ///
+    /// They pass it on to other zones once those have instances. If such a zone has external servers too, it could send
+    /// the connection back while both have outdated states.
+    pub(super) fn offers_external_servers(&self, tags: &Tags) -> bool {
+        let has_servers = |zone: &str| {
+            let mut zones = self.facts.externals.iter().filter_map(|it| it.tags.get(ZONE_TAG));
+            zones.any(|own| own == zone)
+        };
+        !self.facts.has_instances(tags, |zone| *zone == *self.settings.zone || has_servers(zone))
+    }
+
+    fn may_call(&self, zone: &str, locality: Option<&Locality>) -> bool {
+        let own_zone = &*self.settings.zone;
+        zone == own_zone || locality.is_none_or(|it| it.priority(own_zone, zone).is_some())
     }
 
     /// Returns the servers whose own addresses lead to the service.
@@ -107,7 +180,7 @@ impl Service {
 impl ServiceFacts {
     /// Returns whether a subset of a service with external servers also has instances in the mesh.
     /// Only those count whose zone `may_call` accepts.
-    pub(crate) fn has_instances(&self, tags: &Tags, may_call: impl Fn(&str) -> bool) -> bool {
+    fn has_instances(&self, tags: &Tags, may_call: impl Fn(&str) -> bool) -> bool {
         let is_usable = |set: &Tags| set.get(ZONE_TAG).is_none_or(|zone| may_call(zone));
         self.tag_sets.iter().any(|set| includes(set, tags) && is_usable(set))
     }

@@ -52,7 +52,7 @@ pub use hostnames::HostClaim;
 pub(crate) use catalog::lookup_key;
 pub(crate) use cluster::ClusterAddress;
 pub(crate) use egress::RouteBudget;
-pub(crate) use external::External;
+pub(crate) use external::{External, Takeover};
 pub(crate) use hostnames::InterceptedName;
 pub(crate) use mesh::MeshWorld;
 pub(crate) use owner::ServiceOwner;

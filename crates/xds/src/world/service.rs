@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use higuma_model::Key;
 use higuma_model::spec::{PROTOCOL_TAG, Protocol, SERVICE_TAG, Tags, ZoneStatus};
+use higuma_model::{Key, Kind};
 use higuma_policy::services::ServicePort;
 use higuma_policy::{Destination, NAMESPACE_LABEL};
 use imbl::OrdMap;
@@ -64,6 +64,11 @@ impl Instance {
     pub(super) fn is_last_resort(&self) -> bool {
         self.silent || self.terminating
     }
+
+    /// Returns whether it is an egress, which stands for an external server.
+    pub(super) fn is_egress(&self) -> bool {
+        self.dataplane.kind() == Kind::ZoneEgress
+    }
 }
 
 /// A service's tag sets and instance counts behind one ingress of another zone.
@@ -82,11 +87,18 @@ pub(crate) struct RemoteEndpoints {
     /// For a port, a set of each further service tag. Clients verify these even if they use the summary.
     pub(crate) other_identities: Vec<Arc<Tags>>,
     pub(crate) ports: BTreeSet<u16>,
+    /// The sets that were published without ports, as those of external servers are.
+    pub(super) sets_without_ports: BTreeSet<Arc<Tags>>,
     /// The calling services that the zone has published.
     pub(crate) callers: Arc<BTreeSet<String>>,
 }
 
 impl RemoteEndpoints {
+    /// Returns whether the set with these `tags` is one of the `externals`, behind its zone's egress.
+    pub(super) fn is_external_set(&self, tags: &Tags, externals: &[Arc<External>]) -> bool {
+        self.sets_without_ports.contains(tags) && externals.iter().any(|it| it.tags == *tags)
+    }
+
     /// Returns other instances behind the same ingress.
     pub(super) fn with_sets(
         &self,
@@ -100,6 +112,7 @@ impl RemoteEndpoints {
             summary: self.summary.clone(),
             other_identities: self.other_identities.clone(),
             ports: self.ports.clone(),
+            sets_without_ports: self.sets_without_ports.clone(),
             sets,
             callers,
             ..*self
@@ -378,12 +391,17 @@ impl Service {
         self.members.sets.keys().map(|tags| &**tags).chain(remote)
     }
 
-    /// Like [`all_tag_sets`](Self::all_tag_sets), but without the instances that are starting.
-    pub(super) fn started_tag_sets(&self) -> BTreeSet<Tags> {
-        let started = self.members.instances.values().filter(|instance| !instance.starting);
-        let mut sets = BTreeSet::from_iter(started.map(|instance| &*instance.tags));
+    /// Like [`all_tag_sets`](Self::all_tag_sets), but without the instances that are starting or stand for `externals`.
+    pub(super) fn started_tag_sets(&self, externals: &[Arc<External>]) -> BTreeSet<Tags> {
+        let mut sets = BTreeSet::new();
+        for instance in self.members.instances.values() {
+            if !instance.starting && !instance.is_egress() {
+                sets.insert(&*instance.tags);
+            }
+        }
         for remote in self.remotes() {
-            sets.extend(remote.sets.iter().map(|(tags, _)| &**tags));
+            let all = remote.sets.iter().map(|(tags, _)| &**tags);
+            sets.extend(all.filter(|tags| !remote.is_external_set(tags, externals)));
         }
         sets.into_iter().cloned().collect()
     }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_model::Key;
-use higuma_model::spec::{SERVICE_TAG, Tags};
+use higuma_model::spec::{SERVICE_TAG, Tags, ZONE_TAG};
 use higuma_policy::subset_tags;
 
 use super::service::{Health, Instance, Service};
@@ -111,7 +111,9 @@ pub(super) fn sni_routes(service: &Service) -> Arc<[Arc<SniRoute>]> {
     let mut by_set = BTreeMap::<*const Tags, Vec<_>>::new();
     for (id, instance) in &service.members.instances {
         let address = (instance.address.to_canonical(), instance.port);
-        if instance.ready && !other_ingresses.contains(&address) {
+        // Each zone calls an external server without a zone through its own egress.
+        let is_offered = !instance.is_egress() || instance.tags.contains_key(ZONE_TAG);
+        if instance.ready && is_offered && !other_ingresses.contains(&address) {
             by_set.entry(Arc::as_ptr(&instance.tags)).or_default().push((id, instance));
         }
     }
@@ -134,6 +136,9 @@ pub(super) fn sni_routes(service: &Service) -> Arc<[Arc<SniRoute>]> {
 
         let matching = positions.into_iter().filter_map(|position| groups[position]);
         let mut selected = Vec::from_iter(matching.flatten().take(limit));
+        if !service.offers_external_servers(&sets[0]) {
+            selected.retain(|(_, instance)| !instance.is_egress());
+        }
         selected.sort_by_key(|(id, _)| id);
 
         let selected = selected.into_iter().map(|(_, instance)| *instance);

@@ -1,5 +1,6 @@
 //! Service subsets: the instances that match a set of tags and back one cluster.
 
+use std::borrow::Cow;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -11,7 +12,7 @@ use higuma_policy::plan::Locality;
 
 use super::address::rank;
 use super::service::{Instance, RemoteEndpoints, Service, includes};
-use super::{Presence, egress};
+use super::{Presence, Takeover, egress};
 use crate::config::Encoded;
 use crate::names;
 use crate::proxy::Problem;
@@ -411,7 +412,10 @@ fn endpoints(
     unmeshed: &[&Arc<Instance>],
     problems: &mut Vec<Problem>,
 ) -> Localities {
-    let all = service.members.instances.values();
+    let takeover = service.takeover(tags, preference.map(|it| &*it.locality));
+    let is_replaced = |instance: &Instance| instance.is_egress() && takeover == Takeover::Complete;
+
+    let all = service.members.instances.values().filter(|instance| !is_replaced(instance));
     let serving = all.filter(|instance| instance.ready || instance.terminating);
     let meshed = serving.filter(|instance| includes(&instance.tags, tags));
     let local = instances(service, meshed.chain(unmeshed.iter().copied()), problems);
@@ -463,8 +467,14 @@ fn remote_localities(
     local: &Instances,
     problems: &mut Vec<Problem>,
 ) -> (Localities, u64) {
+    let mut matching = Cow::Borrowed(matching);
+    if service.takeover(tags, preference.map(|it| &*it.locality)) == Takeover::Complete {
+        let externals = &service.facts.externals;
+        matching.to_mut().retain(|set| !set.remote.is_external_set(set.tags, externals));
+    }
+
     let mut zones = if has_sni(service, tags) {
-        remote_zones(service, matching, local, problems)
+        remote_zones(service, &matching, local, problems)
     } else {
         BTreeMap::new()
     };

@@ -462,10 +462,15 @@ impl World {
             let callers = offers.iter().flat_map(|offer| &offer.callers);
 
             let mut sets = Vec::new();
+            let mut sets_without_ports = BTreeSet::new();
             for offer in &offers {
                 let mut tags = offer.tags.clone();
                 tags.entry(ZONE_TAG.to_owned()).or_insert_with(|| zone.to_string());
-                sets.push((Arc::new(tags), offer.instances));
+                let tags = Arc::new(tags);
+                if offer.ports.is_empty() {
+                    sets_without_ports.insert(tags.clone());
+                }
+                sets.push((tags, offer.instances));
             }
             let most_basic = sets.iter().map(|(tags, _)| tags).min_by_key(|tags| protocol_of(tags));
             let total = offers.iter().fold(0, |total, offer| offer.instances.saturating_add(total));
@@ -481,6 +486,7 @@ impl World {
                 callers: bounded_callers(callers.cloned().collect()),
                 summary: (most_basic.cloned().unwrap_or_default(), total),
                 other_identities: Vec::new(),
+                sets_without_ports,
                 sets,
             });
             offered.insert((mesh, service), remote);

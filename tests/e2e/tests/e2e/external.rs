@@ -254,6 +254,94 @@ async fn check_egress(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
+/// An ExternalService that a Dataplane replaces.
+struct Replacement {
+    service: &'static str,
+    /// The further tags of the ExternalService.
+    tags: Value,
+    /// Where the Dataplane runs.
+    zone: &'static str,
+}
+
+#[tokio::test]
+async fn dataplane_replaces_external_service_behind_egress() -> Result<()> {
+    const ZONES: [&str; 2] = ["east", "west"];
+
+    let replacements = [
+        Replacement { service: "anywhere", tags: json!({}), zone: "east" },
+        Replacement { service: "versioned", tags: json!({"version": "old"}), zone: "east" },
+        Replacement {
+            service: "same-tags",
+            tags: json!({"version": "v1", "kuma.io/zone": "east"}),
+            zone: "east",
+        },
+        Replacement { service: "moved", tags: json!({"kuma.io/zone": "east"}), zone: "west" },
+    ];
+    let services = Vec::from_iter(replacements.iter().map(|it| it.service));
+    let callers = ZONES.map(|zone| format!("web-{zone}"));
+
+    let mut topology = Topology::new().globals(1);
+    for (zone, caller) in ZONES.into_iter().zip(&callers) {
+        topology = topology.zone(zone, 1).ingress(zone).egress(zone);
+        topology = topology.workload(zone, manifest::gateway(caller, &services));
+    }
+    for Replacement { service, zone, .. } in &replacements {
+        topology = topology.workload(zone, Workload::new(service)).spare();
+    }
+    let mesh = format!("{MTLS_MESH}routing: {{zoneEgress: true}}");
+    let lab = Lab::loopback(topology.manifests(&[&mesh, ALLOW_ALL])).await?;
+
+    let ca = Authority::new()?;
+    let server = Server::start(&ca).await?;
+    let (certificate, key) = ca.issue(&["client"])?;
+    let mut documents = vec![
+        secret("ca", &ca.0.pem()),
+        secret("cert", &certificate.pem()),
+        secret("key", &key.serialize_pem()),
+    ];
+    for Replacement { service, tags, .. } in &replacements {
+        let mut external = server.legacy(service, tags.clone(), "key");
+        external["tags"]["kuma.io/protocol"] = "http".into();
+        documents.push(external);
+    }
+    apply(&lab, &documents).await?;
+
+    for service in services {
+        let routes = Vec::from_iter(callers.iter().map(|caller| (caller.as_str(), service)));
+        wait_for_routes(&lab, &routes).await?;
+        let load = Load::start(&lab, &routes)?;
+        for caller in &callers {
+            load.wait_for(caller, "partner", 5).await?;
+        }
+
+        lab.start(service).await?;
+        for caller in &callers {
+            wait_until_only(&load, caller, service).await?;
+        }
+
+        lab.cli("inspect dataplanes").prints("delete it if the service has moved").await?;
+        lab.cli(&format!("delete externalservice {service} --yes --wait")).ok().await?;
+        for caller in &callers {
+            load.wait_for(caller, service, 5).await?;
+        }
+        load.finish().await?;
+    }
+    lab.finish()
+}
+
+/// Waits until `instance` has served many of the caller's requests in a row, and the external server none.
+async fn wait_until_only(load: &Load, caller: &str, instance: &str) -> Result<()> {
+    eventually(&format!("only {instance} serves {caller}"), || async {
+        let before = load.responses(caller, "partner");
+        load.wait_for(caller, instance, 30).await?;
+
+        let external = load.responses(caller, "partner") - before;
+        ensure!(external == 0, "the external server got {external} requests");
+        Ok(())
+    })
+    .await
+}
+
 /// A mesh in which `web` calls the ExternalService `outside` at a host name with an IPv4 address.
 struct NamedServer {
     lab: Lab,

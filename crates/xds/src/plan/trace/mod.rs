@@ -25,7 +25,7 @@ use super::{ClusterPlan, Outbound, Sidecar, UnmeshedAccess, find};
 use crate::names;
 use crate::proxy::Proxy;
 use crate::rules::{applied, policy_ref};
-use crate::world::{EndpointChoice, Service, World, includes, remote_endpoints};
+use crate::world::{EndpointChoice, Service, Takeover, World, includes, remote_endpoints};
 
 const ROUTE_KINDS: [Kind; 3] = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute, Kind::TrafficRoute];
 
@@ -184,7 +184,8 @@ impl Sidecar<'_> {
         steps: &mut Vec<Step>,
     ) {
         let tags = &subset(&backend.arrival);
-        let calls_instances = cluster.uses_eds() && service.facts.has_instances(tags, |_| true);
+        let takeover = service.takeover(tags, cluster.locality.as_deref());
+        let calls_instances = cluster.uses_eds() && takeover == Takeover::Complete;
         let (servers, _) = service.facts.servers(tags);
         let Some(first) = servers.first().filter(|_| !calls_instances) else {
             return;
