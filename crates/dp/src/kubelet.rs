@@ -13,7 +13,7 @@ use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::{Path, Query, State};
 use higuma_serve::axum::routing::get;
 use higuma_serve::{HttpServer, Metrics, Readiness, diagnostics, listen};
-use http::{Extensions, HeaderName, HeaderValue, StatusCode};
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use reqwest::redirect;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -162,21 +162,11 @@ impl KubeletArgs {
         };
         let address =
             dataplane.networking.address.parse().context("--probe-port needs an IP address")?;
-        // Like the kubelet, it accepts any certificate.
-        let http = reqwest::Client::builder().no_proxy().tls_danger_accept_invalid_certs(true);
-        let http =
-            http.local_address(TransparentProxying::source_for(address)).pool_max_idle_per_host(0);
         let kubelet = Kubelet {
             address,
             probes: serde_json::from_str(self.probes.as_deref().unwrap_or("[]"))
                 .context("--probes")?,
-            http: http
-                .redirect(follow_redirects_on_host())
-                .http1_allow_obsolete_multiline_headers_in_responses(true)
-                .http1_allow_spaces_after_header_name_in_responses(true)
-                .http1_max_headers(MAX_HEADERS)
-                .user_agent("kube-probe/higuma")
-                .build()?,
+            http: probe_client().local_address(TransparentProxying::source_for(address)).build()?,
             readiness: readiness.clone(),
             has_started: AtomicBool::new(false),
             control_plane: control_plane.clone(),
@@ -277,6 +267,7 @@ async fn probe(
     State(kubelet): State<Arc<Kubelet>>,
     Path(id): Path<String>,
     extensions: Extensions,
+    mut headers: HeaderMap,
 ) -> (StatusCode, String) {
     let Some(index) = kubelet.probes.iter().position(|probe| probe.id == id) else {
         return (StatusCode::NOT_FOUND, String::new());
@@ -285,7 +276,12 @@ async fn probe(
     // Through a NodePort, others can share the kubelet's address, and their connections would evict this one.
     higuma_serve::http::authenticated(&extensions, &"kubelet".into());
 
-    let mut run = kubelet.probes[index].run.lock().await.join(kubelet.clone().outcome(index));
+    // Applications recognize probes by the kubelet's user agent, which has its version.
+    let user_agent = headers.remove(header::USER_AGENT);
+    let user_agent = user_agent.unwrap_or(HeaderValue::from_static("kube-probe/higuma"));
+    let probe = kubelet.clone().outcome(index, user_agent);
+
+    let mut run = kubelet.probes[index].run.lock().await.join(probe);
     let outcome = run.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
     match outcome {
         Some(Ok(())) => (StatusCode::OK, String::new()),
@@ -295,14 +291,14 @@ async fn probe(
 }
 
 impl Kubelet {
-    async fn outcome(self: Arc<Self>, index: usize) -> Outcome {
+    async fn outcome(self: Arc<Self>, index: usize, user_agent: HeaderValue) -> Outcome {
         let probe = &self.probes[index];
-        let result = timeout(Duration::from_secs(probe.timeout), self.run(probe)).await;
+        let result = timeout(Duration::from_secs(probe.timeout), self.run(probe, user_agent)).await;
         let result = result.context("timed out").flatten();
         result.map_err(|error| format!("port {}: {}", probe.port, error.root_cause()))
     }
 
-    async fn run(&self, probe: &Probe) -> Result<()> {
+    async fn run(&self, probe: &Probe, user_agent: HeaderValue) -> Result<()> {
         let address = SocketAddr::new(self.address, probe.port);
         let scheme = match probe.protocol {
             Protocol::Tcp => return connect(address).await.map(drop),
@@ -313,10 +309,8 @@ impl Kubelet {
             Protocol::Https => "https",
         };
         let path = probe.path.strip_prefix('/').unwrap_or(&probe.path);
-        let mut request = self.http.get(format!("{scheme}://{address}/{path}"));
-        for (name, value) in &probe.headers {
-            request = request.header(name.parse::<HeaderName>()?, value.parse::<HeaderValue>()?);
-        }
+        let request = self.http.get(format!("{scheme}://{address}/{path}"));
+        let request = request.headers(probe_headers(&probe.headers, user_agent)?);
         let mut response = request.send().await.map_err(reqwest::Error::without_url)?;
 
         // The kubelet also fails a response that stalls in the start of its body.
@@ -331,6 +325,32 @@ impl Kubelet {
         ensure!(status.is_success() || status.is_redirection(), "status {status}");
         Ok(())
     }
+}
+
+/// Returns a client that writes requests as the kubelet does, and accepts the same certificates and responses.
+fn probe_client() -> reqwest::ClientBuilder {
+    reqwest::Client::builder()
+        .no_proxy()
+        .tls_danger_accept_invalid_certs(true)
+        .pool_max_idle_per_host(0)
+        .redirect(follow_redirects_on_host())
+        .http1_title_case_headers()
+        .http1_allow_obsolete_multiline_headers_in_responses(true)
+        .http1_allow_spaces_after_header_name_in_responses(true)
+        .http1_ignore_invalid_headers_in_responses(true)
+        .http1_max_headers(MAX_HEADERS)
+}
+
+/// Returns the headers that a probe declares, and those that the kubelet adds unless it does.
+fn probe_headers(declared: &[(String, String)], user_agent: HeaderValue) -> Result<HeaderMap> {
+    let mut headers = HeaderMap::new();
+    for (name, value) in declared {
+        headers.append(name.parse::<HeaderName>()?, value.parse()?);
+    }
+
+    headers.entry(header::USER_AGENT).or_insert(user_agent);
+    headers.entry(header::CONNECTION).or_insert(HeaderValue::from_static("close"));
+    Ok(headers)
 }
 
 /// Like the kubelet, follows the redirects that stay on the pod's address, and treats any other as the response.
@@ -357,6 +377,7 @@ async fn connect(address: SocketAddr) -> Result<TcpStream> {
 #[cfg(test)]
 mod tests {
     use higuma_serve::axum::response::Redirect;
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
     use super::*;
 
@@ -382,6 +403,33 @@ mod tests {
         assert_eq!(status("/local").await, Some(StatusCode::NOT_FOUND));
         assert_eq!(status("/remote").await, Some(StatusCode::TEMPORARY_REDIRECT));
         assert_eq!(status("/loop").await, None);
+    }
+
+    #[tokio::test]
+    async fn probe_suits_a_server_that_only_the_kubelet_has_called() {
+        let listener =
+            tokio::net::TcpListener::bind((higuma_testkit::loopback(), 0)).await.unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        let serve = async {
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            let mut head = String::new();
+            while !head.ends_with("\r\n\r\n") {
+                stream.read_line(&mut head).await.unwrap();
+            }
+            stream.write_all(b"HTTP/1.1 200 OK\r\nBad Name: x\r\n\r\n").await.unwrap();
+            head
+        };
+
+        higuma_serve::install_crypto_provider();
+        let declared = [("x-token".to_owned(), "t".to_owned())];
+        let headers = probe_headers(&declared, HeaderValue::from_static("kube-probe/1.34"));
+        let request = probe_client().build().unwrap().get(url).headers(headers.unwrap());
+
+        let (head, response) = tokio::join!(serve, request.send());
+        assert_eq!(response.unwrap().status(), StatusCode::OK);
+        for line in ["X-Token: t", "User-Agent: kube-probe/1.34", "Connection: close"] {
+            assert!(head.contains(line), "{head}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -120,6 +120,15 @@ pub(crate) fn is_reserved(label: &str) -> bool {
     label.contains("kuma.io/") || label.starts_with("higuma.io/")
 }
 
+/// Parses a list such as `80,8000-8080`, and skips its invalid items.
+pub(crate) fn port_ranges(list: &str) -> Vec<RangeInclusive<u16>> {
+    let parse = |range: &str| {
+        let (from, to) = range.split_once('-').unwrap_or((range, range));
+        Some(from.parse().ok()?..=to.parse().ok()?)
+    };
+    split(list).take(MAX_EXCLUDED_RANGES).filter_map(parse).collect()
+}
+
 impl Pod {
     fn annotation(&self, name: &str) -> &str {
         let value = self.annotations.get(name);
@@ -155,14 +164,7 @@ impl Pod {
 
     /// Returns the inbound ports that bypass the proxy.
     pub(crate) fn excluded_ports(&self) -> Vec<RangeInclusive<u16>> {
-        let parse = |range: &str| {
-            let (from, to) = range.split_once('-').unwrap_or((range, range));
-            Some(from.parse().ok()?..=to.parse().ok()?)
-        };
-        split(self.annotation(EXCLUDE_INBOUND_PORTS))
-            .take(MAX_EXCLUDED_RANGES)
-            .filter_map(parse)
-            .collect()
+        port_ranges(self.annotation(EXCLUDE_INBOUND_PORTS))
     }
 
     /// Returns the tags that come from the pod's labels and its namespace.

@@ -10,6 +10,7 @@ use higuma_model::{Key, Kind, Owner, Resource, Snapshot, labels};
 use crate::envoy::chains::{self, CloseReason};
 use crate::index::is_visible;
 use crate::plan;
+use crate::world::External;
 use crate::{Affected, Problem, Proxy, World, ZoneIndex, envoy};
 
 /// Listeners compared per change, which takes about a second.
@@ -90,8 +91,11 @@ fn compare_zone(old: &ZoneIndex, after: &Snapshot, findings: &mut Findings) {
     compare_egress(worlds, old.mesh(), findings);
 
     let delta = new.visible.since(&old.visible);
-    let changes_outbounds =
-        delta.keys().any(|key| key.kind().info().policy.is_some() || key.kind() == Kind::Mesh);
+    let changes_outbounds = delta.keys().any(|key| match key.kind() {
+        Kind::Mesh => true,
+        Kind::ExternalService => new.visible.get(key).is_none(),
+        kind => kind.info().policy.is_some(),
+    });
 
     let mut callers = BTreeSet::new();
     for proxy in new.visible.of_kind(Kind::Dataplane) {
@@ -110,7 +114,7 @@ fn compare_zone(old: &ZoneIndex, after: &Snapshot, findings: &mut Findings) {
     }
 }
 
-/// Finds the external services whose permissions change, for which an egress replaces a filter chain.
+/// Finds the external services that are deleted or whose permissions change, for which an egress drops a filter chain.
 fn compare_egress(worlds: [&World; 2], mesh: &str, findings: &mut Findings) {
     let [Some(old), Some(new)] = worlds.map(|world| world.mesh(mesh)) else { return };
     if !old.uses_egress() {
@@ -119,6 +123,14 @@ fn compare_egress(worlds: [&World; 2], mesh: &str, findings: &mut Findings) {
 
     for service in old.services() {
         let Some(facts) = new.facts(&service.name) else { continue };
+        let is_kept =
+            |before: &Arc<External>| facts.externals.iter().any(|it| it.key == before.key);
+        if !service.facts.externals.iter().all(is_kept) {
+            let cause = CloseReason::ExternalServerRemoved;
+            findings.add_disruption(mesh, cause, &service.display_name());
+            continue;
+        }
+
         let mut servers = service.facts.externals.iter().zip(&facts.externals);
         let is_changed = servers.any(|(before, after)| {
             before.access != after.access && before.access.get(old) != after.access.get(new)

@@ -1,6 +1,8 @@
 //! Redirection of the kubelet's requests to the agent. The kubelet has no workload certificate, so it
 //! cannot reach an application under strict mTLS. The agent makes only the requests declared here.
 
+use std::ops::RangeInclusive;
+
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -8,6 +10,7 @@ use ring::hmac;
 use serde_json::{Value, json};
 
 use crate::api::{items, port, text};
+use crate::dataplane::{EXCLUDE_INBOUND_PORTS, port_ranges};
 
 /// The timeout for a lifecycle hook, which has none of its own.
 const HOOK_TIMEOUT_SECONDS: u64 = 3600;
@@ -46,6 +49,7 @@ pub(super) fn rewrite(
     let drain_seconds =
         u32::try_from(grace.unwrap_or(DEFAULT_GRACE_SECONDS) / 2).unwrap_or(u32::MAX);
     let waits_for_drain = waits_for_drain && is_server && drain_seconds > 0;
+    let excluded = port_ranges(text(&pod["metadata"]["annotations"][EXCLUDE_INBOUND_PORTS]));
     let mut requests = Vec::new();
     let mut has_drain_hook = false;
     for list in ["initContainers", "containers"] {
@@ -60,9 +64,8 @@ pub(super) fn rewrite(
             let mut drain_path = format!("/drained?timeout={drain_seconds}");
             for pointer in HANDLERS {
                 let Some(handler) = container.pointer_mut(pointer) else { continue };
-                let Some(mut request) = take_request(handler, &ports).context(pointer)? else {
-                    continue;
-                };
+                let request = take_request(handler, &ports, &excluded).context(pointer)?;
+                let Some(mut request) = request else { continue };
                 ensure!(
                     request["port"] != agent_port,
                     "{pointer}: the sidecar needs port {agent_port}"
@@ -92,18 +95,30 @@ pub(super) fn rewrite(
     Ok(requests)
 }
 
-/// Removes a handler's request to the pod, and returns it in the agent's format.
-fn take_request(handler: &mut Value, ports: &[Value]) -> Result<Option<Value>> {
+/// Removes a handler's request to the pod, and returns it in the agent's format. The kubelet itself reaches an
+/// `excluded` port.
+fn take_request(
+    handler: &mut Value,
+    ports: &[Value],
+    excluded: &[RangeInclusive<u16>],
+) -> Result<Option<Value>> {
     let is_to_pod =
         |name: &&str| handler[*name].is_object() && text(&handler[*name]["host"]).is_empty();
     let Some(name) = ["httpGet", "tcpSocket", "grpc"].into_iter().find(is_to_pod) else {
         return Ok(None);
     };
-    let action = handler.as_object_mut().and_then(|fields| fields.remove(name)).unwrap_or_default();
+    let action = handler[name].clone();
     let named = || port(&ports.iter().find(|it| it["name"] == action["port"])?["containerPort"]);
     let number =
         port(&action["port"]).or_else(named).or_else(|| text(&action["port"]).parse().ok());
     let number = number.with_context(|| format!("the container has no port {}", action["port"]))?;
+    if excluded.iter().any(|range| range.contains(&number)) {
+        return Ok(None);
+    }
+    if let Some(fields) = handler.as_object_mut() {
+        fields.remove(name);
+    }
+
     let protocol = match name {
         "httpGet" if action["scheme"] == "HTTPS" => "https",
         "httpGet" => "http",

@@ -117,6 +117,14 @@ fn probes_go_through_the_agent_and_keep_their_settings() {
 }
 
 #[test]
+fn probe_of_an_excluded_port_stays_as_it_is() {
+    let probe = json!({"httpGet": {"port": 8081, "path": "/"}});
+    let changes = annotated("traffic.kuma.io/exclude-inbound-ports", "8081-8082");
+    let (pod, _) = inject(&changes, &json!({"livenessProbe": probe})).unwrap();
+    assert_eq!(pod["spec"]["containers"][0]["livenessProbe"], probe);
+}
+
+#[test]
 fn pod_that_cannot_work_in_the_mesh_is_rejected() {
     let none = json!({});
     for (changes, container, error) in [

@@ -34,8 +34,10 @@ const MAX_PRODUCER_TIMEOUTS: usize = 3;
 const MAX_RETAINED_BYTES: usize = 2 << 20;
 /// With more external servers, any change of them counts as a removal.
 const MAX_EXTERNAL_SERVERS: usize = 32;
+/// Each time that instances replace an external server again, a listener retains one more generation of chains.
+const MAX_RETAINED_GENERATIONS: u32 = 3;
 /// A longer history was not written by a control plane.
-const MAX_HISTORY_BYTES: usize = permitted::MAX_BYTES + 1024;
+const MAX_HISTORY_BYTES: usize = permitted::MAX_BYTES + 2048;
 
 /// The settings under which a listener accepted its open connections.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +60,25 @@ pub(super) struct History {
     /// connections. Part of the plaintext chain's name, because no other proxy could close them.
     #[serde(rename = "e", default, skip_serializing_if = "is_zero")]
     external_generation: u32,
+    #[serde(rename = "r", default, skip_serializing_if = "Replaced::is_empty")]
+    replaced: Replaced,
+}
+
+/// The external servers that instances have replaced. Their connections stay open, in the chains of earlier generations.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Replaced {
+    /// See [`ListenerPlan::replaced_servers`](crate::plan::ListenerPlan). The agent looks for this key too.
+    #[serde(rename = "external", default, skip_serializing_if = "Vec::is_empty")]
+    servers: Vec<u64>,
+    /// How many generations before the current one keep their chains.
+    #[serde(rename = "n", default, skip_serializing_if = "is_zero")]
+    generations: u32,
+}
+
+impl Replaced {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 fn is_zero(number: &u32) -> bool {
@@ -87,6 +108,9 @@ impl History {
         self.unmeshed = plan.unmeshed;
 
         let servers = &plan.external_servers;
+        if servers.len() + plan.replaced_servers.len() <= MAX_EXTERNAL_SERVERS {
+            self.replaced.servers.clone_from(&plan.replaced_servers);
+        }
         if servers.len() <= MAX_EXTERNAL_SERVERS {
             return Self { external_servers: servers.clone(), ..self };
         }
@@ -95,8 +119,35 @@ impl History {
         Self { external_servers: vec![combined], ..self }
     }
 
+    /// Returns whether the connections to any of the `servers` must close.
+    fn lacks_any(&self, servers: &[u64]) -> bool {
+        let is_kept = |server| {
+            self.external_servers.contains(server) || self.replaced.servers.contains(server)
+        };
+        !servers.iter().all(is_kept)
+    }
+
     fn lacks_external_server_of(&self, earlier: &Self) -> bool {
-        earlier.external_servers.iter().any(|server| !self.external_servers.contains(server))
+        self.lacks_any(&earlier.external_servers) || self.lacks_any(&earlier.replaced.servers)
+    }
+
+    /// Starts a new generation if the current chain has led to a server that no longer gets new connections.
+    fn continue_generations(&mut self, earlier: &Self) {
+        let is_denied =
+            self.lacks_any(&earlier.external_servers) || self.denies_unmeshed_of(earlier);
+        let is_replaced =
+            earlier.external_servers.iter().any(|server| !self.external_servers.contains(server));
+        let step = u32::from(is_denied || is_replaced);
+        self.external_generation = earlier.external_generation.wrapping_add(step);
+
+        let retained = if is_denied {
+            0
+        } else if self.lacks_any(&earlier.replaced.servers) {
+            step
+        } else {
+            earlier.replaced.generations.saturating_add(step)
+        };
+        self.replaced.generations = retained.min(MAX_RETAINED_GENERATIONS);
     }
 
     fn denies_unmeshed_of(&self, earlier: &Self) -> bool {
@@ -124,9 +175,7 @@ impl History {
         if let (Some(now), Some(before)) = (&self.permitted, &earlier.permitted) {
             self.generation = earlier.generation.wrapping_add(u32::from(!now.includes(before)));
         }
-        let lost_server =
-            self.lacks_external_server_of(earlier) || self.denies_unmeshed_of(earlier);
-        self.external_generation = earlier.external_generation.wrapping_add(u32::from(lost_server));
+        self.continue_generations(earlier);
 
         for timeouts in &earlier.timeouts {
             if self.timeouts.len() < MAX_TIMEOUTS && !self.timeouts.contains(timeouts) {
@@ -136,23 +185,33 @@ impl History {
         self
     }
 
+    /// Returns the name of the plaintext chain, and then those of the retained generations.
+    fn plaintext_names(&self) -> Vec<String> {
+        let name = |age| match self.external_generation.wrapping_sub(age) {
+            0 => "plaintext".to_owned(),
+            generation => format!("plaintext-{generation}"),
+        };
+        (0..=self.replaced.generations).map(name).collect()
+    }
+
     /// Expands a listener that has at most one mTLS and one plaintext chain, apart from its [`fallback`].
     fn apply(&self, mut listener: Listener) -> Listener {
         let fallback = fallback::take(&mut listener);
         let (mut mtls, mut plaintext) = (None, None);
         for chain in std::mem::take(&mut listener.filter_chains) {
-            let (name, current) = match chain.transport_socket {
-                Some(_) => (format!("mtls-{}", self.generation), &mut mtls),
-                None if self.external_generation > 0 => {
-                    (format!("plaintext-{}", self.external_generation), &mut plaintext)
+            let (names, current) = match chain.transport_socket {
+                Some(_) => (vec![format!("mtls-{}", self.generation)], &mut mtls),
+                None => (self.plaintext_names(), &mut plaintext),
+            };
+
+            let mut chains = Vec::new();
+            for name in names {
+                let chain = FilterChain { name, ..chain.clone() };
+                match &*self.timeouts {
+                    [] => chains.push(chain),
+                    all => chains.extend(all.iter().map(|timeouts| timeouts.apply(chain.clone()))),
                 }
-                None => ("plaintext".to_owned(), &mut plaintext),
-            };
-            let chain = FilterChain { name, ..chain };
-            let chains = match &*self.timeouts {
-                [] => vec![chain],
-                all => all.iter().map(|timeouts| timeouts.apply(chain.clone())).collect(),
-            };
+            }
             *current = Some(chains[0].name.clone());
             listener.filter_chains.extend(chains);
         }
@@ -203,7 +262,8 @@ impl Successor {
         /// Covers longer timeouts, and the names of chains that contain them.
         const GROWTH_BYTES: usize = 256;
 
-        (self.desired.size() + GROWTH_BYTES) * self.history.timeouts.len().max(1)
+        let chains = self.history.timeouts.len().max(1) * self.history.plaintext_names().len();
+        (self.desired.size() + GROWTH_BYTES) * chains
     }
 }
 
@@ -220,7 +280,8 @@ pub(crate) fn successor(desired: &Arc<Encoded>, earlier: &str) -> Arc<Encoded> {
     let both = differs.then(|| History::parse_both(earlier, desired.version())).flatten();
     let Some((earlier, initial)) = both else { return desired.clone() };
     let mut history = initial.after(&earlier);
-    history.timeouts.truncate(1 + MAX_RETAINED_BYTES / desired.size());
+    let generation_bytes = desired.size() * history.plaintext_names().len();
+    history.timeouts.truncate(1 + MAX_RETAINED_BYTES / generation_bytes);
     if desired.refs().has_producer_timeouts {
         history.timeouts.truncate(MAX_PRODUCER_TIMEOUTS);
     }

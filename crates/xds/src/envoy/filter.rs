@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use envoy_types::pb::envoy::config::core::v3::BackoffStrategy;
 use envoy_types::pb::envoy::config::core::v3::{
     ConfigSource, ExtensionConfigSource, TypedExtensionConfig,
 };
@@ -18,7 +19,7 @@ use envoy_types::pb::envoy::extensions::filters::network::tcp_proxy::v3::{
 use envoy_types::pb::google::protobuf::Any;
 use higuma_policy::plan::Limit;
 
-use super::message::{ads, limit, pack, seconds, text_format, uint32};
+use super::message::{ads, duration, limit, pack, seconds, text_format, uint32};
 use super::rbac::{self, RbacRules};
 use super::{access_log, failures, handshake};
 use crate::config::{Encoded, NamedResource, References};
@@ -78,13 +79,24 @@ fn config(plan: &FilterPlan) -> (Any, References) {
         FilterKind::HandshakeCheck(authorization) => {
             (handshake::check(authorization), References::default())
         }
-        FilterKind::TcpProxy { clusters, connection, logs_failures, logs, awaits_handshake } => {
+        FilterKind::TcpProxy {
+            clusters,
+            connection,
+            logs_failures,
+            logs,
+            awaits_handshake,
+            backoff,
+        } => {
             let mut proxy =
                 proxy(&plan.stat_prefix, clusters, connection.idle, connection.connect_attempts);
             if *awaits_handshake {
                 proxy.upstream_connect_mode = UpstreamConnectMode::OnDownstreamTlsHandshake.into();
                 proxy.max_early_data_bytes = uint32(0);
             }
+            proxy.backoff_options = backoff.map(|base| BackoffStrategy {
+                base_interval: duration(base),
+                max_interval: duration(base * 4),
+            });
             proxy.access_log.extend(logs_failures.then(failures::tcp_outbound));
             proxy.access_log.extend(logs.iter().map(access_log::tcp));
             let used = clusters.iter().map(|(name, _)| name.clone());

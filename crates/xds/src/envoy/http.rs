@@ -57,6 +57,9 @@ pub(super) fn manager(
             manager.http_filters.splice(..0, limits::filters().chain([drain_after_undelivered()]));
             if revision >= ListenerRevision::V2 {
                 accept_added_headers(&mut manager);
+                if mtls.is_none() {
+                    manager.http_filters.insert(0, lifetime::close_with_application());
+                }
             }
         }
         Direction::Outbound => manager.access_log = vec![failures::http_outbound()],

@@ -1,6 +1,6 @@
-//! The lifetime of an HTTP connection with mTLS.
+//! The lifetime of an inbound HTTP connection.
 //!
-//! Certificates are verified only in the handshake, so a connection must stop accepting requests after a while. But a
+//! With mTLS, certificates are verified only in the handshake, so a connection must stop accepting requests after a while. But a
 //! GOAWAY makes the caller's proxy close the connection soon after its last response, and discard what its application
 //! has yet to read. So only a late request starts a drain. Proxies send none, because they reconnect sooner.
 
@@ -67,13 +67,9 @@ fn record_age() -> HttpFilter {
 /// An HTTP/1.1 connection closes right after its last response, and Envoy discards the end of it if the client pauses for
 /// a second. So that connection waits for a response that cannot be left in Envoy's buffer.
 fn drain_old_connection() -> HttpFilter {
+    let is_short = is_short_function();
     let code = format!(
-        r#"local function is_short(headers)
-  local status = headers:get(":status")
-  local length = tonumber(headers:get("content-length"))
-  return status == "204" or status == "304" or (length and length <= {SHORT_RESPONSE_BYTES})
-end
-
+        r#"{is_short}
 function envoy_on_response(response)
   local info = response:streamInfo()
   -- A request that an earlier filter has rejected has no age.
@@ -89,4 +85,35 @@ end
     );
     let lua = Lua { default_source_code: Some(inline_text(code)), ..Default::default() };
     http_filter("higuma.filters.http.connection_age", pack(lua))
+}
+
+/// Passes the `Connection: close` of an application on to a plaintext HTTP/1.1 client. An application that shuts down sends
+/// that with its last response, and the client's next request would get a 503. The same limit on the response applies.
+pub(super) fn close_with_application() -> HttpFilter {
+    let is_short = is_short_function();
+    let code = format!(
+        r#"{is_short}
+function envoy_on_response(response)
+  local headers = response:headers()
+  local closes = (headers:get("connection") or ""):lower() == "close"
+  if closes and response:streamInfo():protocol() == "HTTP/1.1" and is_short(headers) then
+    response:streamInfo():drainConnectionUponCompletion()
+  end
+end
+"#
+    );
+    let lua = Lua { default_source_code: Some(inline_text(code)), ..Default::default() };
+    http_filter("higuma.filters.http.connection_close", pack(lua))
+}
+
+/// Returns a Lua function that tells from its headers whether a response fits in the client's buffers.
+fn is_short_function() -> String {
+    format!(
+        r#"local function is_short(headers)
+  local status = headers:get(":status")
+  local length = tonumber(headers:get("content-length"))
+  return status == "204" or status == "304" or (length and length <= {SHORT_RESPONSE_BYTES})
+end
+"#
+    )
 }

@@ -74,12 +74,13 @@ fn by_zone(cluster: &str) -> Option<FieldMatcher> {
 
 /// Selects one of an egress's own chains, or else passes the connection to `others`.
 pub(super) fn egress(chains: &[EgressChain], others: Matcher) -> Matcher {
+    let chains = Vec::from_iter(chains.iter().filter(|chain| !chain.is_replaced));
     if chains.is_empty() {
         return others;
     }
 
     let mut matchers = Vec::new();
-    for chain in chains {
+    for chain in &chains {
         let exact = MatchPattern::Exact(chain.sni.to_string());
         matchers.push(when(pack(ServerNameInput {}), exact, select(chain_name(chain))));
     }

@@ -314,10 +314,16 @@ impl ClusterPlan {
     pub(super) fn include_unmeshed(&mut self, facts: &ServiceFacts) {
         self.includes_unmeshed = true;
 
+        // Checks and calls to a cluster IP reach one of its pods, whose failure must not cut off the others.
+        let has_cluster_ip = facts.unmeshed.iter().any(|address| address.is_endpoint);
+        if has_cluster_ip && self.panic.is_some() {
+            self.panic = Some(Panic::LAST_RESORT);
+        }
+
         let Some(http) = &mut self.http else { return };
         http.version = facts.protocol.and_then(HttpVersion::of).unwrap_or(HttpVersion::Http1);
         // A load balancer of connections must choose again for each client.
-        if facts.unmeshed.iter().any(|address| address.is_endpoint) {
+        if has_cluster_ip {
             http.separate_clients();
         }
     }

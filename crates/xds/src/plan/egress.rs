@@ -679,9 +679,9 @@ impl Egress<'_> {
         for problem in servers.iter().filter_map(|server| takeover.problem(server)) {
             self.plan.report(problem);
         }
-        if takeover == Takeover::Complete {
+        let is_replaced = takeover == Takeover::Complete;
+        if is_replaced {
             self.add_local_route(service, tags);
-            return;
         }
 
         let Some(sni) = self.claim(names::sni(mesh_name, &service.name, tags), &first.key) else {
@@ -741,7 +741,7 @@ impl Egress<'_> {
             limits: std::mem::take(&mut inbound.request_limits),
             access: RouteAccess::Restricted(mtls.clone()),
             rewrites_host: true,
-            availability: Availability::Ready,
+            availability: if is_replaced { Availability::Draining } else { Availability::Ready },
             serves_grpc: protocol != Protocol::Http,
             forwards_to_proxies: false,
             add_to_requests: None,
@@ -762,6 +762,7 @@ impl Egress<'_> {
             self.limit_handshake_check(&mut mtls, &first.key);
             let rbac = mtls.tcp_filters(&name, &stat_prefix);
             let kind = FilterKind::TcpProxy {
+                backoff: None,
                 clusters: vec![(name.clone(), 1)],
                 connection,
                 logs_failures: true,
@@ -790,6 +791,7 @@ impl Egress<'_> {
         let chain = EgressChain {
             sni,
             pattern,
+            is_replaced,
             mtls,
             tls: tls.cloned(),
             connection_limit: inbound.connection_limit,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use higuma_model::spec::EGRESS_IDENTITY;
 use higuma_model::{Key, fnv1a};
@@ -140,16 +141,31 @@ pub(super) struct ExternalUse {
     /// The services with unmeshed endpoints, and whether the sidecar may call those.
     unmeshed: Vec<(Arc<ServiceFacts>, UnmeshedAccess)>,
     system_roots: Option<Arc<str>>,
+    /// Set if the sidecar connects to an external server itself.
     host: Option<HostPolicy>,
     /// The hashes of the external services that the sidecar may call.
     pub(super) servers: BTreeSet<u64>,
+    /// The same for those that instances have replaced.
+    replaced_servers: BTreeSet<u64>,
+    /// Whether instances have replaced any external server, even one that only an egress calls.
+    has_takeover: bool,
     pub(super) problems: Vec<Problem>,
 }
 
 impl ExternalUse {
     /// Returns whether the sidecar connects to an external server itself.
     pub(super) fn is_direct(&self) -> bool {
-        !self.permissions.is_empty()
+        self.host.is_some()
+    }
+
+    pub(super) fn replaced_servers(&self) -> Vec<u64> {
+        self.replaced_servers.difference(&self.servers).copied().collect()
+    }
+
+    /// Returns the backoff between the attempts of a TCP connection. When the last instance leaves, its ingress knows
+    /// that before the callers in other zones do. Their attempts must last until they have the external servers again.
+    pub(super) fn backoff(&self) -> Option<Duration> {
+        self.has_takeover.then_some(Duration::from_millis(250))
     }
 
     pub(super) fn unmeshed_access(&self) -> Option<UnmeshedAccess> {
@@ -157,10 +173,24 @@ impl ExternalUse {
     }
 }
 
+fn server_hash(server: &External) -> u64 {
+    fnv1a(server.key.to_string().bytes())
+}
+
 impl Sidecar<'_> {
     fn is_permitted(&self, access: &Access) -> bool {
         let caller = self.mesh.caller(self.world.zone(), &self.proxy.key, self.dataplane);
         access.authorizer(&self.mesh_name)(&caller)
+    }
+
+    /// Returns whether the sidecar may call the `servers` of a subset, which have the same permissions.
+    fn check_permission(&self, servers: &[&Arc<External>], used: &mut ExternalUse) -> bool {
+        let Some(first) = servers.first() else { return false };
+
+        let access = first.access.get(self.mesh);
+        let is_permitted = self.is_permitted(access);
+        used.permissions.push((access.clone(), is_permitted));
+        is_permitted
     }
 
     pub(super) fn has_same_use(&self, known: &ExternalUse) -> bool {
@@ -186,17 +216,22 @@ impl Sidecar<'_> {
         let takeover = service.map_or(Takeover::None, |it| it.takeover(&to.tags, locality));
         used.problems.extend(servers.iter().filter_map(|server| takeover.problem(server)));
 
-        let direct =
-            service.filter(|it| !it.settings.uses_egress && takeover != Takeover::Complete);
-        let mut cluster = if let Some((service, first)) = direct.zip(servers.first()) {
-            let access = first.access.get(self.mesh);
-            let is_permitted = self.is_permitted(access);
-            used.permissions.push((access.clone(), is_permitted));
+        let mut direct = service.filter(|it| !it.settings.uses_egress && !servers.is_empty());
+        if takeover == Takeover::Complete {
+            used.has_takeover = true;
+            if direct.take().is_some() && self.check_permission(&servers, used) {
+                used.replaced_servers.extend(servers.iter().map(|server| server_hash(server)));
+            }
+        }
+
+        let mut cluster = if let Some(service) = direct {
+            if !self.check_permission(&servers, used) {
+                servers.clear();
+            }
             used.system_roots.clone_from(&self.proxy.system_roots);
             used.host = Some(self.proxy.host);
             used.problems.extend(problems);
-            servers.retain(|_| is_permitted);
-            used.servers.extend(servers.iter().map(|server| fnv1a(server.key.to_string().bytes())));
+            used.servers.extend(servers.iter().map(|server| server_hash(server)));
             let report = |problem| used.problems.push(problem);
             ClusterPlan::external(&name, &servers, settings, service, self.proxy, report)
         } else {

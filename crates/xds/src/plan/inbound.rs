@@ -232,6 +232,7 @@ impl Sidecar<'_> {
                 name: format!("{name}|{}", names::TCP_PROXY_FILTER).into(),
                 stat_prefix: cluster.name.clone(),
                 kind: FilterKind::TcpProxy {
+                    backoff: None,
                     clusters: vec![(cluster.name.clone(), 1)],
                     connection,
                     logs_failures: false,

@@ -494,6 +494,7 @@ impl Sidecar<'_> {
             has_producer_timeouts: outbound.has_producer_timeouts,
             is_virtual: self.is_virtual(address),
             external_servers: outbound.inputs.external.servers.iter().copied().collect(),
+            replaced_servers: outbound.inputs.external.replaced_servers(),
             unmeshed: outbound.inputs.external.unmeshed_access(),
             inbound_fallback,
             ..ListenerPlan::new(self.proxy, Direction::Outbound, address, handler)
@@ -523,7 +524,10 @@ impl Sidecar<'_> {
         let clusters = plan.backends.iter();
         let clusters =
             clusters.map(|to| (names::backend(to.destination.as_ref()).into(), to.weight));
+        let ecds = self.uses_ecds();
         let kind = FilterKind::TcpProxy {
+            // Changing a filter that is part of its listener would close connections.
+            backoff: inputs.external.backoff().filter(|_| ecds),
             awaits_handshake: false,
             clusters: clusters.collect(),
             connection,
@@ -531,7 +535,6 @@ impl Sidecar<'_> {
             logs,
         };
         let proxy = self.world.cache().filters.intern(&FilterPlan { name, stat_prefix, kind });
-        let ecds = self.uses_ecds();
         if plan.protocol.is_none() {
             return Handler::Closed { route: route.clone(), filter: ecds.then_some(proxy) };
         }

@@ -52,6 +52,8 @@ pub(crate) struct ListenerPlan {
     pub(crate) has_producer_timeouts: bool,
     /// For an outbound, the sorted hashes of the external services that the sidecar connects to itself.
     pub(crate) external_servers: Vec<u64>,
+    /// The same for those that it may still call, but that instances have replaced.
+    pub(crate) replaced_servers: Vec<u64>,
     /// Set for an outbound to services with unmeshed endpoints.
     pub(crate) unmeshed: Option<UnmeshedAccess>,
     /// Set for an outbound at an address that may be one of the host's.
@@ -124,6 +126,7 @@ impl ListenerPlan {
             separates_clients: can_separate_clients && direction == Direction::Outbound,
             has_producer_timeouts: false,
             external_servers: Vec::new(),
+            replaced_servers: Vec::new(),
             unmeshed: None,
             inbound_fallback: None,
             handler,
@@ -194,6 +197,8 @@ pub(crate) struct EgressChain {
     pub(crate) sni: Arc<str>,
     /// Further SNIs that have no chain of their own.
     pub(crate) pattern: Option<SniPattern>,
+    /// Whether instances have replaced its servers, so that it only keeps its open connections.
+    pub(crate) is_replaced: bool,
     pub(crate) mtls: Authorization,
     pub(crate) tls: Option<Arc<TlsParams>>,
     pub(crate) connection_limit: Option<Rate>,
@@ -417,6 +422,8 @@ pub(crate) enum FilterKind {
         logs: Vec<AccessLog>,
         /// Whether it connects only after the TLS handshake of its client, if there is one.
         awaits_handshake: bool,
+        /// The base of the exponential backoff between its attempts to connect.
+        backoff: Option<Duration>,
     },
 }
 

@@ -436,6 +436,7 @@ impl<'a> Sidecar<'a> {
     fn route_to_original_destination(&self, cluster: &ClusterPlan) -> DirectRoute {
         let name = cluster.name.clone();
         let kind = FilterKind::TcpProxy {
+            backoff: None,
             awaits_handshake: false,
             clusters: vec![(name.clone(), 1)],
             connection: ConnectionSettings {

@@ -8,7 +8,7 @@ use higuma_model::{MAX_AVAILABLE_SERVICES_BYTES, Metric, QuotaScope, fair_order,
 use higuma_policy::services::ServiceId;
 
 use super::affected::ServiceKey;
-use super::service::{MAX_PORTS, Members};
+use super::service::MAX_PORTS;
 use super::{Ingress, World};
 
 /// Maximum number of published tag sets, equal to the length limit for lists.
@@ -42,13 +42,14 @@ pub fn available_services(world: &World) -> AvailableServices {
     // Cross-zone traffic requires mTLS, so it must stop before proxies stop accepting mTLS.
     for (mesh, mesh_world) in world.meshes.iter().filter(|(_, mesh)| mesh.mtls.sends_tls) {
         for service in mesh_world.services().filter(|service| service.is_tag()) {
-            // An external service without a zone tag is called through each zone's own egress.
-            let own = service.members.sets.iter().filter(|(tags, _)| tags.contains_key(ZONE_TAG));
-            for (tags, count) in
-                own.filter(|(tags, count)| count.ready > 0 && tags.is_well_formed())
-            {
-                *sets.entry((mesh.clone(), tags.clone())).or_default() +=
-                    count.ready - count.silent;
+            for (tags, count) in &service.members.sets {
+                // Withdrawing an unready instance would send other zones back to the external server that it has replaced.
+                let is_offered = count.ready > 0 || service.facts.has_taken_over(tags);
+                // An external service without a zone tag is called through each zone's own egress.
+                if is_offered && tags.contains_key(ZONE_TAG) && tags.is_well_formed() {
+                    let instances = sets.entry((mesh.clone(), tags.clone())).or_default();
+                    *instances += count.ready - count.silent;
+                }
             }
         }
     }
@@ -83,8 +84,8 @@ fn details(world: &World, mesh: &str, tags: &Tags) -> (Vec<u16>, Vec<String>) {
     };
 
     // Other zones recognize external servers by their lack of ports. A Dataplane can have the same tags.
-    let has_dataplane = |all: &&Members| all.sets.get(tags).is_some_and(|count| count.ready > 0);
-    let members = mesh.members.get(service.as_str()).filter(has_dataplane);
+    let is_external = mesh.facts(service).is_some_and(|facts| facts.is_external_set(tags));
+    let members = mesh.members.get(service.as_str()).filter(|_| !is_external);
     let ports = members.into_iter().flat_map(|all| all.ports.keys());
     let callers = mesh.callers.get(service.as_str()).into_iter().flat_map(|all| &all.published);
     (ports.take(MAX_PORTS).copied().collect(), callers.cloned().collect())

@@ -65,8 +65,8 @@ impl Takeover {
                  Dataplanes that replace it"
             }
             Self::Complete => {
-                "gets calls only while its service has no running Dataplane, as during a restart: delete it \
-                 if the service has moved into the mesh for all zones"
+                "gets calls again whenever a caller has no Dataplane of its service, as while those or their \
+                 ingress restart: delete it if the service has moved into the mesh for all zones"
             }
         };
         Some(Problem::new(&server.key, message))
@@ -153,16 +153,16 @@ impl Service {
         common_sets.iter().map(pattern).collect()
     }
 
-    /// Returns whether this zone's ingress may forward a subset to the egresses.
+    /// Returns whether this zone's ingress may forward a `subset` to the egresses.
     ///
     /// They pass it on to other zones once those have instances. If such a zone has external servers too, it could send
     /// the connection back while both have outdated states.
-    pub(super) fn offers_external_servers(&self, tags: &Tags) -> bool {
+    pub(super) fn offers_external_servers(&self, subset: &Tags) -> bool {
         let has_servers = |zone: &str| {
-            let mut zones = self.facts.externals.iter().filter_map(|it| it.tags.get(ZONE_TAG));
-            zones.any(|own| own == zone)
+            let mut zones = self.facts.externals.iter().map(|it| it.tags.get(ZONE_TAG));
+            zones.any(|own| own.is_none_or(|own| own == zone))
         };
-        !self.facts.has_instances(tags, |zone| *zone == *self.settings.zone || has_servers(zone))
+        !self.facts.has_instances(subset, |zone| *zone == *self.settings.zone || has_servers(zone))
     }
 
     fn may_call(&self, zone: &str, locality: Option<&Locality>) -> bool {
@@ -178,6 +178,16 @@ impl Service {
 }
 
 impl ServiceFacts {
+    /// Returns whether an instance with exactly these `tags` has started, in a service with external servers.
+    pub(super) fn has_taken_over(&self, tags: &Tags) -> bool {
+        self.tag_sets.contains(tags)
+    }
+
+    /// Returns whether only external servers have exactly these `tags`.
+    pub(super) fn is_external_set(&self, tags: &Tags) -> bool {
+        !self.has_taken_over(tags) && self.externals.iter().any(|it| it.tags == *tags)
+    }
+
     /// Returns whether a subset of a service with external servers also has instances in the mesh.
     /// Only those count whose zone `may_call` accepts.
     fn has_instances(&self, tags: &Tags, may_call: impl Fn(&str) -> bool) -> bool {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_model::Key;
-use higuma_model::spec::{SERVICE_TAG, Tags, ZONE_TAG};
+use higuma_model::spec::{SERVICE_TAG, Tags};
 use higuma_policy::subset_tags;
 
 use super::service::{Health, Instance, Service};
@@ -111,9 +111,7 @@ pub(super) fn sni_routes(service: &Service) -> Arc<[Arc<SniRoute>]> {
     let mut by_set = BTreeMap::<*const Tags, Vec<_>>::new();
     for (id, instance) in &service.members.instances {
         let address = (instance.address.to_canonical(), instance.port);
-        // Each zone calls an external server without a zone through its own egress.
-        let is_offered = !instance.is_egress() || instance.tags.contains_key(ZONE_TAG);
-        if instance.ready && is_offered && !other_ingresses.contains(&address) {
+        if instance.ready && !other_ingresses.contains(&address) {
             by_set.entry(Arc::as_ptr(&instance.tags)).or_default().push((id, instance));
         }
     }

@@ -1,5 +1,5 @@
 problems:
-- "ExternalService db of mesh default: gets calls only while its service has no running Dataplane, as during a restart: delete it if the service has moved into the mesh for all zones"
+- "ExternalService db of mesh default: gets calls again whenever a caller has no Dataplane of its service, as while those or their ingress restart: delete it if the service has moved into the mesh for all zones"
 - "ExternalService cache of mesh default: must not be deleted yet: a load balancing strategy keeps some callers from the zones of the Dataplanes that replace it"
 clusters:
   cache:
@@ -266,6 +266,9 @@ filters:
             textFormatSource:
               inlineString: |
                 [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+      backoffOptions:
+        baseInterval: 0.250s
+        maxInterval: 1s
       cluster: db
       idleTimeout: 0s
       maxConnectAttempts: 5

@@ -97,6 +97,24 @@ listeners:
             streamResetBurst: "100000"
             streamResetRate: "100000"
           httpFilters:
+          - name: higuma.filters.http.connection_close
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
+              defaultSourceCode:
+                inlineString: |
+                  local function is_short(headers)
+                    local status = headers:get(":status")
+                    local length = tonumber(headers:get("content-length"))
+                    return status == "204" or status == "304" or (length and length <= 65536)
+                  end
+
+                  function envoy_on_response(response)
+                    local headers = response:headers()
+                    local closes = (headers:get("connection") or ""):lower() == "close"
+                    if closes and response:streamInfo():protocol() == "HTTP/1.1" and is_short(headers) then
+                      response:streamInfo():drainConnectionUponCompletion()
+                    end
+                  end
           - disabled: true
             name: envoy.filters.http.local_ratelimit
             typedConfig:

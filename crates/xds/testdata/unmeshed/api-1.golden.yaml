@@ -174,17 +174,17 @@ clusters:
         resourceApiVersion: V3
     name: left_other_svc_80
     outlierDetection:
-      alwaysEjectOneHost: true
-      baseEjectionTime: 5s
-      consecutiveGatewayFailure: 3
-      enforcingConsecutive5xx: 0
-      enforcingConsecutiveGatewayFailure: 100
+      alwaysEjectOneHost: false
+      baseEjectionTime: 30s
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
+      enforcingConsecutiveGatewayFailure: 0
       enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 7s
-      maxEjectionPercent: 100
-      maxEjectionTime: 30s
+      interval: 10s
+      maxEjectionPercent: 10
+      maxEjectionTime: 300s
     transportSocket:
       name: envoy.transport_sockets.tls
       typedConfig:
@@ -230,10 +230,6 @@ clusters:
         explicitHttpConfig:
           httpProtocolOptions:
             enableTrailers: true
-        outlierDetection:
-          errorMatcher:
-            notMatch:
-              anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 1

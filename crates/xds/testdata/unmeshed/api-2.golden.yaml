@@ -166,8 +166,7 @@ clusters:
         maxRequests: 2147483647
         maxRetries: 2147483647
     commonLbConfig:
-      healthyPanicThreshold:
-        value: 1.0
+      healthyPanicThreshold: {}
     connectTimeout: 5s
     edsClusterConfig:
       edsConfig:
@@ -175,17 +174,17 @@ clusters:
         resourceApiVersion: V3
     name: left_other_svc_80
     outlierDetection:
-      alwaysEjectOneHost: true
-      baseEjectionTime: 5s
-      consecutiveGatewayFailure: 3
-      enforcingConsecutive5xx: 0
-      enforcingConsecutiveGatewayFailure: 100
+      alwaysEjectOneHost: false
+      baseEjectionTime: 30s
+      consecutive5xx: 3
+      enforcingConsecutive5xx: 100
+      enforcingConsecutiveGatewayFailure: 0
       enforcingConsecutiveLocalOriginFailure: 0
       enforcingLocalOriginSuccessRate: 0
       enforcingSuccessRate: 0
-      interval: 7s
-      maxEjectionPercent: 100
-      maxEjectionTime: 30s
+      interval: 10s
+      maxEjectionPercent: 10
+      maxEjectionTime: 300s
     perConnectionBufferLimitBytes: 32768
     transportSocket:
       name: envoy.transport_sockets.tls
@@ -221,10 +220,6 @@ clusters:
           maxHeadersCount: 1000
           maxRequestsPerConnection: 4000
           maxResponseHeadersKb: 1024
-        outlierDetection:
-          errorMatcher:
-            notMatch:
-              anyMatch: true
         useDownstreamProtocolConfig:
           http2ProtocolOptions:
             allowConnect: true

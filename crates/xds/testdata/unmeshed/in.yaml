@@ -27,6 +27,15 @@ mesh: default
 name: none
 spec: {targetRef: {kind: Dataplane, name: api-2}, default: {passthroughMode: None}}
 ---
+# A cluster IP stays in use when one of its pods fails.
+type: MeshCircuitBreaker
+mesh: default
+name: no-panic
+spec:
+  to:
+  - targetRef: {kind: MeshService, name: left_other_svc_80}
+    default: {outlierDetection: {healthyPanicThreshold: 0, detectors: {totalFailures: {consecutive: 3}}}}
+---
 type: ClusterService
 name: api.shop
 addresses: [10.96.0.2]

@@ -185,3 +185,37 @@ fn subsets_that_differ_only_in_case_share_a_route() {
     let configured = state.configure("512MiB");
     assert_eq!(zones_of(&configured, "api{mesh=default,version=v1}"), ["north", "west"]);
 }
+
+/// The servers of `db` in this zone and in `west`, whose ingress offers the service with `ports`.
+fn zonal_servers(ports: &[u16]) -> State {
+    let mut documents = Vec::new();
+    for zone in [cases::ZONE, "west"] {
+        documents.push(json!({
+            "type": "ExternalService", "mesh": "default", "name": zone,
+            "tags": {"kuma.io/service": "db", "kuma.io/zone": zone},
+            "networking": {"address": "192.0.2.1:5432"},
+        }));
+    }
+
+    let tags = json!({"kuma.io/service": "db", "kuma.io/zone": "west"});
+    documents.push(json!({
+        "type": "ZoneIngress", "name": "west-1", "zone": "west",
+        "networking": {
+            "address": "10.9.0.1", "port": 80, "advertisedAddress": "10.9.0.1", "advertisedPort": 80,
+        },
+        "availableServices": [{"mesh": "default", "instances": 1, "tags": tags, "ports": ports}],
+    }));
+
+    let yaml = Vec::from_iter(documents.iter().map(Value::to_string)).join("\n---\n");
+    State { resources: cases::resources(&yaml), hosts: Hosts::default() }
+}
+
+#[test]
+fn only_dataplanes_of_another_zone_replace_an_external_server() {
+    let is_replaced = |ports: &[u16]| {
+        let problems = zonal_servers(ports).configure("512MiB").problems;
+        problems.iter().any(|problem| problem.message.contains("has moved into the mesh"))
+    };
+    assert!(!is_replaced(&[]));
+    assert!(is_replaced(&[5432]));
+}

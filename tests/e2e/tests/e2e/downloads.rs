@@ -1,4 +1,4 @@
-//! Responses that a client reads more slowly than the proxies forward them.
+//! The ends of responses and their connections, also for clients that read more slowly than the proxies forward.
 
 use std::time::Duration;
 
@@ -113,4 +113,39 @@ async fn paused_download_outlasts_the_age_limit_of_its_connection() -> Result<()
     const PAUSE: Duration = Duration::from_secs(45);
 
     pause_before_the_end(&[], PAUSE).await
+}
+
+/// Answers `/close` with `Connection: close`, and other paths without it.
+async fn serve_connection_headers(listener: TcpListener) -> Result<()> {
+    loop {
+        let (mut stream, _) = listener.accept().await?;
+        let mut method_and_path = [0; "GET /close".len()];
+        // The agent's probes send nothing.
+        if stream.read_exact(&mut method_and_path).await.is_err() {
+            continue;
+        }
+        skip_headers(&mut stream).await?;
+
+        let header = if method_and_path.ends_with(b"close") { "connection: close\r\n" } else { "" };
+        let response = format!("HTTP/1.1 200 OK\r\n{header}content-length: 0\r\n\r\n");
+        stream.write_all(response.as_bytes()).await?;
+    }
+}
+
+#[tokio::test]
+async fn application_can_ask_a_client_without_a_proxy_to_reconnect() -> Result<()> {
+    let mesh = format!("{MTLS_MESH}    mode: PERMISSIVE");
+    let topology = Topology::new().zone("east", 1).manifests(&[&mesh, ALLOW_ALL]);
+    let lab = Lab::loopback(topology.workload("east", Workload::new("api").without_app())).await?;
+    let mut application = JoinSet::new();
+    application.spawn(serve_connection_headers(lab.local("api", port::APP)?.listen()?));
+
+    let inbound = lab.endpoint("api", "api", port::INBOUND)?;
+    for (path, closes) in [("/other", false), ("/close", true)] {
+        wait_eq(&format!("whether {path} closes the connection"), closes, async || {
+            Ok(inbound.get(path).await?.ok()?.headers.contains_key("connection"))
+        })
+        .await?;
+    }
+    lab.finish()
 }

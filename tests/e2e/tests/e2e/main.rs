@@ -41,6 +41,7 @@ mod regions;
 mod replicas;
 mod secrets;
 mod support;
+mod takeover;
 mod transactions;
 mod transparent;
 mod unauthenticated;
