@@ -138,7 +138,7 @@ impl<'a> NamespaceView<'a> {
         let limit = MAX_ENDPOINTS.div_ceil(mixed_ports.max(1));
         for service in &mut services {
             self.add_groups(service, limit, |tag| meshes_by_tag.contains_key(tag));
-            if service.endpoints.is_empty() && self.awaits_inbounds(service.name) {
+            if service.endpoints.is_empty() && self.awaits_inbounds(service.name, service.service) {
                 self.keep_stored_endpoints(service);
             }
         }
@@ -190,12 +190,21 @@ impl<'a> NamespaceView<'a> {
     }
 
     /// Returns whether a Service has only just selected running proxies, so that none of their Dataplanes serves it.
-    fn awaits_inbounds(&self, service: &str) -> bool {
+    fn awaits_inbounds(&self, service_name: &str, service: &Service) -> bool {
+        let mut pods = self.ready_proxies(service_name);
+        // When a Service gets a selector, Kubernetes may remove its old EndpointSlices before it adds new ones.
+        if self.has_no_endpoints(service_name) && self.had_unmeshed_endpoints(service_name) {
+            let all = self.cluster.pods.find(self.namespace, String::new());
+            let selected =
+                all.filter(|(_, pod)| pod.has_proxy && pod.is_ready && service.selects(pod));
+            pods.extend(selected.map(|(name, pod)| (&**name, pod)));
+        }
+
         let mut has_running_proxy = false;
-        for (name, pod) in self.ready_proxies(service) {
+        for (name, pod) in pods {
             let key = Key::new(Kind::Dataplane, pod.mesh(), &format!("{name}.{}", self.namespace));
             let Some(stored) = self.snapshot.get(&key) else { continue };
-            if published_services(stored).contains(service) {
+            if published_services(stored).contains(service_name) {
                 return false;
             }
             has_running_proxy |= !stored.is_silent() && !stored.is_starting();
@@ -203,16 +212,21 @@ impl<'a> NamespaceView<'a> {
         has_running_proxy
     }
 
-    /// Keeps those of the stored endpoints that are still ready pods without a proxy.
-    fn keep_stored_endpoints(&self, derived: &mut DerivedService<'_>) {
-        let is_current = |address: &SocketAddr| {
-            let pod = self.pods_by_address.get(&address.ip());
-            pod.is_some_and(|pod| pod.is_ready && !pod.has_proxy)
-        };
+    fn had_unmeshed_endpoints(&self, service: &str) -> bool {
+        let stored = stored_service(self.snapshot, self.namespace, service);
+        stored.ports.iter().any(|port| port.unmeshed.is_some())
+    }
 
+    /// Keeps those of the stored endpoints that are still ready pods without a proxy, or were never pods of the namespace.
+    fn keep_stored_endpoints(&self, derived: &mut DerivedService<'_>) {
         for stored in stored_service(self.snapshot, self.namespace, derived.name).ports {
             let Some(mut unmeshed) = stored.unmeshed else { continue };
             for group in &mut unmeshed.groups {
+                let is_outside = group.tags.is_empty();
+                let is_current = |address: &SocketAddr| {
+                    let pod = self.pods_by_address.get(&address.ip());
+                    pod.map_or(is_outside, |pod| pod.is_ready && !pod.has_proxy)
+                };
                 group.ready.retain(is_current);
                 group.terminating.retain(is_current);
             }

@@ -158,6 +158,25 @@ fn unmeshed_pods_serve_until_their_meshed_replacement_is_stored() {
 }
 
 #[test]
+fn outside_server_serves_until_the_pods_of_a_new_selector_are_stored() {
+    let mut manual = slice(true);
+    manual["endpoints"] = json!([{"addresses": ["192.0.2.1"]}]);
+    let outside = Cluster { slices: table(&[manual]), ..cluster() };
+    let before = cluster_service(&mut Desired::default(), &outside, &[stored_dataplane()]);
+    assert!(unmeshed(&before).to_string().contains("192.0.2.1"));
+
+    let unselected = Cluster { services: table(&[]), ..cluster() };
+    let proxy =
+        unselected.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged).unwrap();
+    let store = [&before, &proxy.document].map(|document| stored(document, Owner::zone("east")));
+
+    for slices in [&[][..], &[slice(true)]] {
+        let selected = Cluster { pods: table(&[ready(pod())]), slices: table(slices), ..cluster() };
+        assert_eq!(cluster_service(&mut Desired::default(), &selected, &store), before);
+    }
+}
+
+#[test]
 fn mesh_stops_intercepting_a_service_that_has_moved_to_another() {
     let meshes = |holder: &str| {
         let vip = json!({"type": "Vip", "name": "api_shop_svc_80.mesh", "address": "240.0.0.1",

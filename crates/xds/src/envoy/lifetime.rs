@@ -27,6 +27,8 @@ const MAX_AGE_SECS: i64 = 24 * 3600;
 const DRAIN_SECS: i64 = 30;
 /// The caller's proxy accepts a body of this size even if its application does not read.
 const SHORT_RESPONSE_BYTES: u32 = 64 << 10;
+/// A new socket's send buffer takes a body of this size even if nothing reaches the client.
+const SEND_BUFFER_BYTES: u32 = 8 << 10;
 
 /// The filter state with the age of a request's connection, in milliseconds.
 const AGE_KEY: &str = "higuma.connection_age";
@@ -67,7 +69,7 @@ fn record_age() -> HttpFilter {
 /// An HTTP/1.1 connection closes right after its last response, and Envoy discards the end of it if the client pauses for
 /// a second. So that connection waits for a response that cannot be left in Envoy's buffer.
 fn drain_old_connection() -> HttpFilter {
-    let is_short = is_short_function();
+    let is_short = is_short_function(SHORT_RESPONSE_BYTES);
     let code = format!(
         r#"{is_short}
 function envoy_on_response(response)
@@ -88,9 +90,9 @@ end
 }
 
 /// Passes the `Connection: close` of an application on to a plaintext HTTP/1.1 client. An application that shuts down sends
-/// that with its last response, and the client's next request would get a 503. The same limit on the response applies.
+/// that with its last response, and the client's next request would get a 503. As above, the response must be short.
 pub(super) fn close_with_application() -> HttpFilter {
-    let is_short = is_short_function();
+    let is_short = is_short_function(SEND_BUFFER_BYTES);
     let code = format!(
         r#"{is_short}
 function envoy_on_response(response)
@@ -106,13 +108,13 @@ end
     http_filter("higuma.filters.http.connection_close", pack(lua))
 }
 
-/// Returns a Lua function that tells from its headers whether a response fits in the client's buffers.
-fn is_short_function() -> String {
+/// Returns a Lua function that tells from its headers whether a response has at most `max_bytes`.
+fn is_short_function(max_bytes: u32) -> String {
     format!(
         r#"local function is_short(headers)
   local status = headers:get(":status")
   local length = tonumber(headers:get("content-length"))
-  return status == "204" or status == "304" or (length and length <= {SHORT_RESPONSE_BYTES})
+  return status == "204" or status == "304" or (length and length <= {max_bytes})
 end
 "#
     )

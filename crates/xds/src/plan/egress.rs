@@ -644,7 +644,7 @@ impl Egress<'_> {
     }
 
     /// Passes a subset that has left its external servers to its instances in this zone, unless it has a route to
-    /// other zones. That serves the sidecars that have yet to get those instances.
+    /// other zones. That serves the sidecars that have yet to get or to check those instances.
     fn add_local_route(&mut self, service: &Service, tags: &Tags) {
         let sni = names::sni(&service.settings.mesh, &service.name, tags).to_ascii_lowercase();
         let routes = service.sni_routes();

@@ -137,6 +137,11 @@ impl Service {
         }
     }
 
+    /// Returns whether instances of this zone have replaced the external servers of a subset.
+    pub(crate) fn has_local_takeover(&self, tags: &Tags) -> bool {
+        self.facts.has_instances(tags, |zone| *zone == *self.settings.zone)
+    }
+
     /// Returns regular expressions for the SNIs of those subsets of `tags` that instances have taken over.
     pub(crate) fn snis_taken_over(&self, tags: &Tags, locality: Option<&Locality>) -> Vec<String> {
         let mut common_sets = BTreeSet::new();

@@ -412,12 +412,14 @@ fn endpoints(
     unmeshed: &[&Arc<Instance>],
     problems: &mut Vec<Problem>,
 ) -> Localities {
-    let takeover = service.takeover(tags, preference.map(|it| &*it.locality));
-    let is_replaced = |instance: &Instance| instance.is_egress() && takeover == Takeover::Complete;
-
-    let all = service.members.instances.values().filter(|instance| !is_replaced(instance));
+    let all = service.members.instances.values();
     let serving = all.filter(|instance| instance.ready || instance.terminating);
-    let meshed = serving.filter(|instance| includes(&instance.tags, tags));
+    let mut meshed = Vec::from_iter(serving.filter(|instance| includes(&instance.tags, tags)));
+
+    let has_takeover = service.has_local_takeover(tags);
+    let egresses = Vec::from_iter(meshed.extract_if(.., |it| has_takeover && it.is_egress()));
+
+    let meshed = meshed.into_iter();
     let local = instances(service, meshed.chain(unmeshed.iter().copied()), problems);
     let matching = matching_sets(service, tags);
     let (remote, scale) = remote_localities(service, tags, &matching, preference, &local, problems);
@@ -427,6 +429,18 @@ fn endpoints(
     {
         preference.weigh(&local, endpoints);
     }
+
+    // An egress now leads to the same instances. Callers keep it because a new endpoint must first pass their health
+    // check: it serves until the instances have, and at once when they leave.
+    if remote.is_empty() {
+        for ((address, port), egress) in instances(service, egresses.into_iter(), problems) {
+            let locality = (LAST_RESORT_EGRESS, service.settings.zone.clone());
+            let endpoint =
+                Endpoint { address, port, weight: scale, degraded: egress.is_last_resort() };
+            localities.entry(locality).or_default().push(endpoint);
+        }
+    }
+
     let through = |all| egress::through(&remote, all, |address| local.contains_key(&address));
     localities.extend(service.egresses.as_deref().map(through).unwrap_or(remote));
     compact_priorities(localities)

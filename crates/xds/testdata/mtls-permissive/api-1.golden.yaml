@@ -581,7 +581,7 @@ listeners:
                   local function is_short(headers)
                     local status = headers:get(":status")
                     local length = tonumber(headers:get("content-length"))
-                    return status == "204" or status == "304" or (length and length <= 65536)
+                    return status == "204" or status == "304" or (length and length <= 8192)
                   end
 
                   function envoy_on_response(response)

@@ -142,6 +142,33 @@ async fn dataplane_takes_all_requests_from_the_egress() -> Result<()> {
     lab.finish()
 }
 
+#[tokio::test]
+async fn health_check_fails_no_call_during_a_move() -> Result<()> {
+    const LATE_FIRST_CHECK: &str = "
+type: MeshHealthCheck
+name: api
+spec:
+  to:
+  - targetRef: {kind: MeshService, name: api}
+    default: {initialJitter: 3s, failTrafficOnPanic: true, http: {path: /}}
+";
+
+    let api = Replacement { service: "api", protocol: "http", tags: json!({}), zone: "east" };
+    let Deployment { lab, _server } = Deployment::start(Path::ThroughEgress, &[api]).await?;
+    lab.apply(LATE_FIRST_CHECK).await?;
+
+    let routes = CALLERS.map(|caller| (caller, "api"));
+    wait_for_routes(&lab, &routes).await?;
+    let load = Load::start(&lab, &routes)?;
+
+    lab.start("api").await?;
+    wait_until_only(&load, "api", OLD).await?;
+    lab.stop("api-dp").await?;
+    wait_until_only(&load, OLD, "api").await?;
+    load.finish().await?;
+    lab.finish()
+}
+
 /// An open connection from each caller to the TCP service `db`.
 struct Sessions(Mutex<Vec<Connection>>);
 
@@ -212,11 +239,7 @@ async fn move_database(path: Path) -> Result<()> {
 /// While the application is down, writes must fail instead of going to the old server.
 async fn restart_application(lab: &Lab) -> Result<()> {
     lab.stop("db-app").await?;
-    wait_eq("the healthy endpoints in the other zone", 0, async || {
-        let healthy = lab.envoy_stats("web-west", "^cluster.db.membership_healthy$").await?;
-        Ok(healthy.values().sum::<u64>())
-    })
-    .await?;
+    wait_output(lab, "inspect dataplanes", "Offline").await?;
 
     consistently(SETTLING_TIME, "no call reaches the old server", || async {
         for caller in CALLERS {

@@ -225,7 +225,9 @@ impl Sidecar<'_> {
         let endpoints = service.subset(tags).endpoints_for(service, choice);
         let mut preferred = endpoints.localities.keys().filter(|(priority, _)| *priority == 0);
         let is_own = |zone: &Arc<str>| **zone == *self.world.zone();
-        backend.is_local = preferred.clone().any(|(_, zone)| is_own(zone));
+        let has_only_egresses =
+            !service.facts.servers(tags).0.is_empty() && !service.has_local_takeover(tags);
+        backend.is_local = !has_only_egresses && preferred.clone().any(|(_, zone)| is_own(zone));
         if backend.is_local && preferred.all(|(_, zone)| is_own(zone)) {
             return;
         }
