@@ -354,8 +354,18 @@ struct Ending {
 /// Stops redirecting, so that the table can be removed.
 fn end_redirection(args: &UninstallArgs) -> Result<Ending> {
     let proxy_uid = if args.wait { Some(host::proxy_uid()?) } else { None };
+    let mut notes = vec!["Applications now accept connections without mTLS.".to_owned()];
     let mut is_stranded = false;
     if let Some(uid) = proxy_uid {
+        if !Stage::is_running(uid)? {
+            notes.push(
+                "warning: the proxy had already exited, so its departure from the mesh is unconfirmed. If it \
+                 crashed, calls to its services can fail for five minutes, unless you delete its Dataplane \
+                 in its zone: `higuma inspect dataplanes` shows whether that still exists"
+                    .to_owned(),
+            );
+        }
+
         let left = Stage::Serving.wait_for_end(uid);
         left.context("the proxy is still in the mesh, so nothing was changed: stop it")?;
         is_stranded = Stage::Stranded.is_announced(uid)?;
@@ -365,7 +375,6 @@ fn end_redirection(args: &UninstallArgs) -> Result<Ending> {
     // repeats this, and reports an error.
     drop(disable_unit());
 
-    let mut notes = vec!["Applications now accept connections without mTLS.".to_owned()];
     if let Some(uid) = proxy_uid {
         let exited =
             Stage::Draining.wait_for_end(uid).and_then(|()| Stage::Stranded.wait_for_end(uid));

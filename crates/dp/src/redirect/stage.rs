@@ -58,6 +58,16 @@ impl Stage {
         wait_until(timeout, || Ok(!self.is_announced(uid)? && !self.is_announced(uid)?))
     }
 
+    /// Returns whether a proxy of the user `uid` is in any stage.
+    pub(super) fn is_running(uid: u32) -> io::Result<bool> {
+        for stage in [Self::Serving, Self::Draining, Self::Stranded] {
+            if stage.is_announced(uid)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     pub(super) fn is_announced(self, uid: u32) -> io::Result<bool> {
         let address = format!("{:08X}:", u32::from_ne_bytes(self.address().octets()));
         for line in BufReader::new(File::open(SOCKET_TABLE)?).lines() {
@@ -94,5 +104,7 @@ mod tests {
 
         assert!(Stage::Draining.is_announced(uid).unwrap());
         assert!(!Stage::Draining.is_announced(uid + 1).unwrap());
+        assert!(Stage::is_running(uid).unwrap());
+        assert!(!Stage::is_running(uid + 1).unwrap());
     }
 }

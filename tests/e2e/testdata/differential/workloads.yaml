@@ -521,7 +521,8 @@
   difference:
     description: >-
       **A response to HTTP/1.0 or to `Connection: close`, which Python's `urllib` sends, can lose its end if its client reads slowly.** Envoy closes
-      such a connection once it has been unable to write for 1 s. That takes a response of several megabytes, and a client that pauses or reads less than about 1 MB/s.
+      such a connection once it has been unable to write for 1 s. That takes a response that exceeds the sockets' buffers: several megabytes if the client reads less than about 1 MB/s,
+      or about 45 KB if the network loses its packets for that second.
     output: some
     remedy: Use a client that keeps its connections alive, or declare the port's protocol as `tcp`.
     remedied: download keep-alive
