@@ -430,9 +430,9 @@ fn endpoints(
         preference.weigh(&local, endpoints);
     }
 
-    // An egress now leads to the same instances. Callers keep it because a new endpoint must first pass their health
-    // check: it serves until the instances have, and at once when they leave.
-    if remote.is_empty() {
+    // Unless other zones have the service, an egress now leads to the same instances. Callers keep it because a new
+    // endpoint must first pass their health check: it serves until the instances have, and at once when they leave.
+    if !service.facts.is_remote {
         for ((address, port), egress) in instances(service, egresses.into_iter(), problems) {
             let locality = (LAST_RESORT_EGRESS, service.settings.zone.clone());
             let endpoint =
