@@ -428,6 +428,9 @@ impl Proxy {
             let current = admin.ready(dynamic).await;
             if previous.as_ref() != Some(&current) {
                 if current.is_ok() && self.sidecar.dns_port.is_some() {
+                    if let Some(inbounds) = &self.agent.inbounds {
+                        inbounds.announce_registration();
+                    }
                     self.announce(Stage::Serving);
                     redirect::wait_until_active(&self.readiness).await;
                     self.on_standby.send_replace(false);
@@ -468,8 +471,10 @@ impl Proxy {
             leave.wait_unmirrored(&self.settings.control_plane).await;
         }
         if self.sidecar.dns_port.is_some() {
-            let is_stranded = has_inbounds && !has_left;
-            self.announce(if is_stranded { Stage::Stranded } else { Stage::Draining });
+            if self.agent.inbounds.is_some() && (has_left || !has_inbounds) {
+                Inbounds::announce_deregistration();
+            }
+            self.announce(Stage::Draining);
         }
         tokio::select! {
             () = envoy.drain(self.args.drain_time) => {}

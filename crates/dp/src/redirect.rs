@@ -328,8 +328,9 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
     }
     ensure!(
         !ending.is_stranded,
-        "the rules were removed, but the zone has not confirmed that the proxy left the mesh. Calls \
-         to this host's inbounds can fail until the zone is reachable again: run `higuma check`"
+        "the rules were removed, but the zone has not confirmed that the proxy left the mesh: it \
+         crashed, or could not reach the zone. Calls to its services can fail while \
+         `higuma inspect dataplanes` lists it: run `higuma delete dataplane NAME` at its zone"
     );
     if let Some(file) = host::find_saved_rules(&host::SAVED_FIREWALLS) {
         bail!(
@@ -347,7 +348,7 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
 #[derive(Default)]
 struct Ending {
     notes: Vec<String>,
-    /// Whether the proxy was in [`Stage::Stranded`].
+    /// Whether other proxies may keep calling this host.
     is_stranded: bool,
 }
 
@@ -357,18 +358,9 @@ fn end_redirection(args: &UninstallArgs) -> Result<Ending> {
     let mut notes = vec!["Applications now accept connections without mTLS.".to_owned()];
     let mut is_stranded = false;
     if let Some(uid) = proxy_uid {
-        if !Stage::is_running(uid)? {
-            notes.push(
-                "warning: the proxy had already exited, so its departure from the mesh is unconfirmed. If it \
-                 crashed, calls to its services can fail for five minutes, unless you delete its Dataplane \
-                 in its zone: `higuma inspect dataplanes` shows whether that still exists"
-                    .to_owned(),
-            );
-        }
-
         let left = Stage::Serving.wait_for_end(uid);
         left.context("the proxy is still in the mesh, so nothing was changed: stop it")?;
-        is_stranded = Stage::Stranded.is_announced(uid)?;
+        is_stranded = host::has_registered_proxy();
     }
     host::nft(&["-f", "-"], &rules::stop_redirecting())?;
     // Traffic works from here on, so nobody would notice an interruption until a boot restored the rules. The caller
@@ -376,8 +368,7 @@ fn end_redirection(args: &UninstallArgs) -> Result<Ending> {
     drop(disable_unit());
 
     if let Some(uid) = proxy_uid {
-        let exited =
-            Stage::Draining.wait_for_end(uid).and_then(|()| Stage::Stranded.wait_for_end(uid));
+        let exited = Stage::Draining.wait_for_end(uid);
         exited.context("redirection has ended, but the proxy still drains: repeat this command")?;
     } else {
         notes.push("Stop the proxy if it still runs.".to_owned());

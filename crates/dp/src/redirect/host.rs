@@ -110,6 +110,12 @@ pub(super) fn proxy_uid() -> Result<u32> {
     uid.and_then(|uid| uid.parse().ok()).context("the rules name no user: omit --wait")
 }
 
+/// Returns whether the rules have seen a proxy register, but no confirmation that it has left the mesh.
+pub(super) fn has_registered_proxy() -> bool {
+    let set = nft(&["list", "set", "inet", "higuma", "registered"], "");
+    set.is_ok_and(|set| set.contains("elements"))
+}
+
 /// Returns the timeouts of this network namespace that the rules must keep.
 pub(super) fn tracking_timeouts() -> Vec<TrackingTimeout> {
     /// The kernel's default. Unlike other connections, a redirected one is reset once its entry has expired.

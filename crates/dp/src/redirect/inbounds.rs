@@ -32,6 +32,9 @@ pub(super) enum Announcement {
     /// The proxy accepts plaintext for all other destinations.
     Permissive,
     Strict,
+    /// Other proxies may call this one, even after it has crashed. This does not expire.
+    Registered,
+    Deregistered,
 }
 
 impl Announcement {
@@ -113,7 +116,19 @@ impl Inbounds {
         loop {
             tokio::time::sleep(ANNOUNCE_INTERVAL).await;
             announce(&lock(&self.0));
+            self.announce_registration();
         }
+    }
+
+    /// Makes `higuma uninstall` fail until [`announce_deregistration`](Self::announce_deregistration).
+    pub(crate) fn announce_registration(&self) {
+        if !lock(&self.0).is_empty() {
+            Announcement::Registered.send(NOWHERE);
+        }
+    }
+
+    pub(crate) fn announce_deregistration() {
+        Announcement::Deregistered.send(NOWHERE);
     }
 }
 

@@ -35,6 +35,7 @@ table inet higuma {
   set inbounds6 { type ipv6_addr . inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
   set ports { type inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
   set permissive { type pkt_type; flags dynamic, timeout; timeout 90s; size 8; }
+  set registered { type pkt_type; flags dynamic; size 8; }
 }
 flush table inet higuma
 flush set inet higuma resolvers4
@@ -377,14 +378,16 @@ impl Rules {
                 format!("{verb} @ports {{ udp dport }}"),
             ]
         };
-        let on_flag = |verb: &str| vec![format!("{verb} @permissive {{ meta pkttype }}")];
+        let on_flag = |verb: &str, set: &str| vec![format!("{verb} @{set} {{ meta pkttype }}")];
 
         let mut rules = Vec::new();
         for (announcement, actions) in [
             (Announcement::AddInbound, on_inbounds("update")),
             (Announcement::DeleteInbound, on_inbounds("delete")),
-            (Announcement::Permissive, on_flag("update")),
-            (Announcement::Strict, on_flag("delete")),
+            (Announcement::Permissive, on_flag("update", "permissive")),
+            (Announcement::Strict, on_flag("delete", "permissive")),
+            (Announcement::Registered, on_flag("add", "registered")),
+            (Announcement::Deregistered, on_flag("delete", "registered")),
         ] {
             let length = UDP_HEADER_BYTES + announcement.payload_bytes();
             let datagram = format!("udp length {length} meta skuid {}", self.proxy_uid);

@@ -25,10 +25,8 @@ pub(crate) enum Stage {
     Serving,
     /// An inbound has not been healthy since the proxy started. This overlaps with `Serving`.
     Joining,
-    /// The proxy has left the mesh, and exits after its drain time.
+    /// The proxy has asked to leave the mesh, and exits after its drain time.
     Draining,
-    /// Like `Draining`, but no replica of the zone has confirmed the departure, so other proxies may keep calling.
-    Stranded,
 }
 
 impl Stage {
@@ -36,7 +34,6 @@ impl Stage {
         match self {
             Self::Serving => Ipv4Addr::new(127, 150, 6, 1),
             Self::Draining => Ipv4Addr::new(127, 150, 6, 2),
-            Self::Stranded => Ipv4Addr::new(127, 150, 6, 3),
             Self::Joining => Ipv4Addr::new(127, 150, 6, 4),
         }
     }
@@ -56,16 +53,6 @@ impl Stage {
         let timeout = if matches!(self, Self::Joining) { JOIN_TIMEOUT } else { WAIT_TIMEOUT };
         // The table is not a snapshot: one reading can miss a socket while others are closed.
         wait_until(timeout, || Ok(!self.is_announced(uid)? && !self.is_announced(uid)?))
-    }
-
-    /// Returns whether a proxy of the user `uid` is in any stage.
-    pub(super) fn is_running(uid: u32) -> io::Result<bool> {
-        for stage in [Self::Serving, Self::Draining, Self::Stranded] {
-            if stage.is_announced(uid)? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     pub(super) fn is_announced(self, uid: u32) -> io::Result<bool> {
@@ -104,7 +91,5 @@ mod tests {
 
         assert!(Stage::Draining.is_announced(uid).unwrap());
         assert!(!Stage::Draining.is_announced(uid + 1).unwrap());
-        assert!(Stage::is_running(uid).unwrap());
-        assert!(!Stage::is_running(uid + 1).unwrap());
     }
 }

@@ -283,6 +283,25 @@ fn mesh_with_mode(mode: &str) -> String {
 }
 
 #[tokio::test]
+async fn uninstall_tells_a_crash_from_an_earlier_exit() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    let topology = Topology::new()
+        .zone("solo", 1)
+        .workload("solo", Workload::new("stopped").transparent())
+        .workload("solo", Workload::new("crashed").transparent());
+    let lab = Lab::namespaces(topology).await?;
+
+    lab.stop("stopped-dp").await?;
+    let output = lab.cli_on("stopped", "uninstall transparent-proxy --wait").ok().await?;
+    assert_omits(&output.stderr, "warning");
+
+    lab.kill("crashed-dp").await?;
+    let uninstall = lab.cli_on("crashed", "uninstall transparent-proxy --wait");
+    uninstall.fails(1, "higuma delete dataplane").await?;
+    lab.finish()
+}
+
+#[tokio::test]
 async fn uninstall_fails_if_the_zone_has_not_seen_the_proxy_leave() -> Result<()> {
     require!(Namespaces, Binary("nft"));
     let web = Workload::new("web").transparent();
