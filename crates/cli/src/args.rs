@@ -221,6 +221,9 @@ pub(crate) enum DpCommand {
     /// Exec Envoy so that it exits with its parent (internal)
     #[command(hide = true)]
     ExecEnvoy(higuma_dp::ExecEnvoyArgs),
+    /// Drain the inbound connections of a pod's sidecar (internal)
+    #[command(hide = true)]
+    PreStop(higuma_dp::PreStopArgs),
 }
 
 #[derive(Debug, Subcommand)]

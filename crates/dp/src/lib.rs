@@ -31,6 +31,7 @@ mod log_rotation;
 mod outbounds;
 mod overload;
 mod ports;
+mod pre_stop;
 mod query;
 pub mod redirect;
 mod relay;
@@ -54,6 +55,7 @@ pub use kubelet::KubeletArgs;
 pub use lifecycle::{Sidecar, run_proxy};
 pub use outbounds::{BindError, BoundOutbounds};
 pub use ports::ReservedPort;
+pub use pre_stop::{PreStopArgs, pre_stop};
 pub use service::ServiceArgs;
 pub use template::{VariableError, Variables};
 

@@ -562,7 +562,7 @@ impl Builder<'_> {
 
             let has_selector = !service.selector.is_empty();
             let is_selected = service.selects(pod);
-            if has_selector && !is_selected && !published.contains(&**name) {
+            if service.is_ignored || has_selector && !is_selected && !published.contains(&**name) {
                 continue;
             }
 

@@ -176,6 +176,9 @@ impl Desired {
         let full_name = format!("{name}.{namespace}");
         let spec = json!(derived.spec);
         let mut documents = vec![document(Kind::ClusterService, full_name.clone(), uid, spec)];
+        if service.is_ignored {
+            return documents;
+        }
 
         let (home, own_mesh) =
             (cluster.namespaces.get("", namespace), service.labels.get(labels::MESH));

@@ -102,7 +102,8 @@ fn endpoints<'a>(cluster: &'a Cluster, namespace: &'a str) -> BTreeMap<&'a str, 
         return endpoints;
     }
 
-    for (service_name, service) in cluster.services.find(namespace, String::new()) {
+    let services = cluster.services.find(namespace, String::new());
+    for (service_name, service) in services.filter(|(_, service)| !service.is_ignored) {
         for slice in cluster.slices_of(namespace, service_name) {
             let by_name = slice.pods.keys().map(|name| &**name);
             let by_address = slice.addresses.keys().filter_map(|it| names_by_address.get(it));

@@ -213,9 +213,11 @@ fn is_tcp(port: &&Value) -> bool {
     matches!(text(&port["protocol"]), "" | "TCP")
 }
 
-/// A Service that is neither ignored nor an alias of an external name.
-#[derive(Debug, PartialEq)]
+/// A Service that is not an alias of an external name.
+#[derive(Debug, Default, PartialEq)]
 pub(crate) struct Service {
+    /// Whether it has the annotation `kuma.io/ignore`. All other fields are then empty.
+    pub(crate) is_ignored: bool,
     pub(crate) labels: Labels,
     pub(crate) annotations: Labels,
     pub(crate) selector: Labels,
@@ -311,9 +313,13 @@ impl Retained for Service {
         let ignored_fields = ignored_fields(spec, &annotations);
         let annotations = own_annotations(Some(annotations));
         let is_ignored = annotations.get("kuma.io/ignore").and_then(|value| switch(value));
-        if is_ignored == Some(true) || spec["type"] == "ExternalName" {
+        if spec["type"] == "ExternalName" {
             return None;
         }
+        if is_ignored == Some(true) {
+            return Some(Self { is_ignored: true, ..Self::default() });
+        }
+
         let ports = items(&spec["ports"]).iter().filter(is_tcp).filter_map(|entry| {
             let number = port(&entry["port"])?;
             let annotated = annotations.get(&format!("{number}.service.kuma.io/protocol"));
@@ -330,6 +336,7 @@ impl Retained for Service {
         let external = external["ip"].as_str().or_else(|| external["hostname"].as_str());
         let addresses = items(&spec["clusterIPs"]).iter().filter_map(|ip| text(ip).parse().ok());
         Some(Self {
+            is_ignored: false,
             labels: metadata.labels.unwrap_or_default(),
             selector: serde_json::from_value(spec["selector"].clone()).unwrap_or_default(),
             addresses: addresses.collect(),

@@ -25,8 +25,12 @@ const MAX_TAG_BYTES: usize = 4 << 10;
 
 /// Returns the stored ClusterService of a Service, or an empty one.
 pub(crate) fn stored_service(snapshot: &Snapshot, namespace: &str, name: &str) -> ClusterService {
-    let key = Key::new(Kind::ClusterService, "", &format!("{name}.{namespace}"));
-    snapshot.get(&key).and_then(|stored| stored.decode().ok()).unwrap_or_default()
+    let stored = snapshot.get(&service_key(namespace, name));
+    stored.and_then(|stored| stored.decode().ok()).unwrap_or_default()
+}
+
+fn service_key(namespace: &str, name: &str) -> Key {
+    Key::new(Kind::ClusterService, "", &format!("{name}.{namespace}"))
 }
 
 /// An endpoint of which some ports pass through no proxy.
@@ -89,7 +93,7 @@ impl<'a> NamespaceView<'a> {
         Self { cluster, snapshot, namespace, pods_by_address, has_proxies }
     }
 
-    /// Returns the Services that have TCP ports.
+    /// Returns the Services that have TCP ports or are ignored.
     pub(crate) fn services(&self) -> Vec<DerivedService<'a>> {
         let meshes_by_tag = LazyCell::new(|| self.meshes_by_tag());
         let mut services = Vec::new();
@@ -130,7 +134,7 @@ impl<'a> NamespaceView<'a> {
                 is_exposed: service.is_exposed,
                 ignored_fields: service.ignored_fields.clone(),
             };
-            if !spec.ports.is_empty() {
+            if !spec.ports.is_empty() || service.is_ignored {
                 services.push(DerivedService { name, service, spec, endpoints });
             }
         }
@@ -140,6 +144,9 @@ impl<'a> NamespaceView<'a> {
             self.add_groups(service, limit, |tag| meshes_by_tag.contains_key(tag));
             if service.endpoints.is_empty() && self.awaits_inbounds(service.name, service.service) {
                 self.keep_stored_endpoints(service);
+                if self.was_ignored(service.name) {
+                    self.keep_cluster_ip(service);
+                }
             }
         }
         services
@@ -235,6 +242,27 @@ impl<'a> NamespaceView<'a> {
             if let Some(port) = ports.find(|port| port.service == stored.service) {
                 port.unmeshed = Some(unmeshed);
             }
+        }
+    }
+
+    fn was_ignored(&self, service: &str) -> bool {
+        let is_stored = self.snapshot.get(&service_key(self.namespace, service)).is_some();
+        is_stored && stored_service(self.snapshot, self.namespace, service).ports.is_empty()
+    }
+
+    /// Lets the clients of a Service that was ignored go on calling its cluster IP in plaintext.
+    fn keep_cluster_ip(&self, derived: &mut DerivedService<'_>) {
+        let Some(cluster_ip) = derived.service.addresses.first() else { return };
+        let pods = self.ready_proxies(derived.name);
+        let meshes = BTreeSet::from_iter(pods.iter().map(|(_, pod)| pod.mesh().to_owned()));
+
+        for (port, spec) in derived.service.ports.iter().zip(&mut derived.spec.ports) {
+            let ready = vec![SocketAddr::new(*cluster_ip, port.port)];
+            spec.unmeshed = Some(UnmeshedEndpoints {
+                meshes: meshes.clone(),
+                protocol: port.protocol.to_owned(),
+                groups: vec![EndpointGroup { ready, ..EndpointGroup::default() }],
+            });
         }
     }
 

@@ -433,6 +433,8 @@ impl Injection<'_> {
             {"name": "higuma-identity", "mountPath": MOUNT, "readOnly": true},
             {"name": "higuma-state", "mountPath": "/tmp"},
         ]);
+        container["lifecycle"] =
+            json!({"preStop": {"exec": {"command": ["higuma", "dp", "pre-stop"]}}});
         // Keeps the pod unready while a restarted sidecar starts. A startup probe would delay every pod by a second.
         container["readinessProbe"] = json!({
             "httpGet": {"path": "/started", "port": probe_port},

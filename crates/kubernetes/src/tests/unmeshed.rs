@@ -177,6 +177,24 @@ fn outside_server_serves_until_the_pods_of_a_new_selector_are_stored() {
 }
 
 #[test]
+fn only_a_service_that_was_ignored_is_called_in_plaintext_until_its_pods_are_stored() {
+    let store = |document: &Document| stored(document, Owner::zone("east"));
+    let mut ignored = service();
+    ignored["metadata"]["annotations"] = json!({"kuma.io/ignore": "true"});
+    let ignoring = Cluster { services: table(&[ignored]), ..cluster() };
+    let empty = store(&cluster_service(&mut Desired::default(), &ignoring, &[]));
+    let proxy = ignoring.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged).unwrap();
+    let without_inbound = store(&proxy.document);
+
+    let derive = |store: &[Resource]| cluster_service(&mut Desired::default(), &cluster(), store);
+    let waiting = derive(&[empty, without_inbound.clone()]);
+    assert_eq!(unmeshed(&waiting)["groups"][0]["ready"], json!(["10.96.0.7:80"]));
+    assert_eq!(derive(&[store(&waiting), without_inbound.clone()]), waiting);
+    assert!(unmeshed(&derive(&[store(&waiting), stored_dataplane()])).is_null());
+    assert!(unmeshed(&derive(&[without_inbound])).is_null());
+}
+
+#[test]
 fn mesh_stops_intercepting_a_service_that_has_moved_to_another() {
     let meshes = |holder: &str| {
         let vip = json!({"type": "Vip", "name": "api_shop_svc_80.mesh", "address": "240.0.0.1",

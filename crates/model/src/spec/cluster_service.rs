@@ -13,6 +13,7 @@ use crate::{Kind, KindSpec};
 pub struct ClusterService {
     /// The cluster IPs. A headless Service has none, and its clients call its pods' addresses.
     pub addresses: Vec<IpAddr>,
+    /// Empty, like all other fields, if the Service has the annotation `kuma.io/ignore`.
     pub ports: Vec<ClusterServicePort>,
     /// Whether it has `sessionAffinity: ClientIP`.
     pub has_session_affinity: bool,

@@ -440,8 +440,8 @@
   difference:
     description: >-
       A caller's HTTP connection stays open when the application closes its own. **So a caller without a proxy gets a 503, or the gRPC status UNAVAILABLE, on an idle connection to an
-      application that has begun to shut down,** instead of connecting to another instance. In a pod, that affects connections on which no request began during its `preStop` hook,
-      unless the application's last response has `Connection: close` and a `Content-Length` of at most 8 KiB.
+      application that has begun to shut down,** instead of connecting to another instance. In a pod, that affects only connections that get no response between its deletion
+      and that shutdown. An application's own `Connection: close` is passed on if the response has a `Content-Length` of at most 8 KiB.
     output: open
     remedy: Declare the port's protocol as `tcp` while it has such callers, or have them retry the status 503.
     remedied: wait_for_close raw.$DOMAIN 8081

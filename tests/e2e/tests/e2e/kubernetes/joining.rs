@@ -1,11 +1,13 @@
 //! Services that join the mesh, leave it, or stay partly outside it.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use higuma_e2e::kubernetes::{Cluster, MESH, service};
 use higuma_e2e::*;
 use tokio::sync::Mutex;
+use tokio::task::JoinSet;
 
 use super::HIGUMA;
 
@@ -373,7 +375,68 @@ async fn check_edited_service(namespace: &Namespace<'_>, clients: &Clients) -> R
     open.finish().await?;
 
     check_own_endpoints(namespace, clients).await?;
+
+    let permissive = json!({"rules": [{"default": {"mode": "Permissive"}}]});
+    apply(cluster, name, "MeshTLS", permissive).await?;
+    check_ignored_service(namespace, clients).await?;
+    check_requests_in_progress(namespace, clients).await?;
     namespace.delete().await
+}
+
+/// Removes `kuma.io/ignore` from a Service whose pod has a sidecar.
+async fn check_ignored_service(namespace: &Namespace<'_>, clients: &Clients) -> Result<()> {
+    let mut ignored = service("ignored");
+    ignored["metadata"]["annotations"] = json!({"kuma.io/ignore": "true"});
+    ignored["spec"]["selector"] = json!({"app": "green"});
+    ignored["spec"]["ports"][0]["targetPort"] = 8080.into();
+    namespace.apply(&ignored).await?;
+
+    let endpoint = clients.meshed.endpoint((namespace.cluster_ip("ignored").await?, HTTP_PORT));
+    wait_for_responders(&endpoint, &["green-pod in plaintext"]).await?;
+    let calls = Calls::start("meshed", std::slice::from_ref(&endpoint)).await?;
+    namespace.kubectl("annotate service ignored kuma.io/ignore-").await?;
+    wait_for_responders(&endpoint, &["green-pod in mTLS"]).await?;
+    calls.finish().await
+}
+
+/// Checks that a deleted pod asks a client without a sidecar to reconnect, even if its request began earlier.
+async fn check_requests_in_progress(namespace: &Namespace<'_>, clients: &Clients) -> Result<()> {
+    const REQUESTS: usize = 20;
+    const RESPONSE_INTERVAL: Duration = Duration::from_millis(500);
+
+    let cluster = namespace.cluster;
+    let upstream = SocketAddr::from((Ipv4Addr::LOCALHOST, 7777));
+    let mut pod = demo_pod(cluster, "slow");
+    let container = &mut pod["spec"]["containers"][0];
+    container["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 12}}});
+    let arguments = container["args"].as_array_mut().context("no arguments")?;
+    arguments.push(format!("--upstream=test=http://{upstream}").into());
+    cluster.deploy(&namespace.name, &pod, &[service("slow")]).await?;
+
+    let endpoint = clients.unmeshed.endpoint((namespace.cluster_ip("slow").await?, HTTP_PORT));
+    wait_for_ok(&endpoint, "/").await?;
+    let network = Network::from_pid(cluster.pid("demo-app.*--instance slow-pod").await?)?;
+    let listener = network.endpoint(upstream).listen()?;
+
+    let mut requests = JoinSet::new();
+    let mut held = Vec::new();
+    for _ in 0..REQUESTS {
+        let mut connection = endpoint.http().await?;
+        requests.spawn(async move { connection.get("/call/test").await });
+        held.push(listener.accept().await?);
+    }
+
+    // The application responds once its own call has failed. Each response polls for the sidecar's hook.
+    namespace.kubectl("delete deployment slow --wait=false").await?;
+    for call in held {
+        tokio::time::sleep(RESPONSE_INTERVAL).await;
+        drop(call);
+        let response = requests.join_next().await.context("no request is left")???;
+        if response.headers.contains_key("connection") {
+            return Ok(());
+        }
+    }
+    bail!("no response asked its client to reconnect")
 }
 
 /// Switches a Service without a selector between the pods `blue` and `green`, as a database's operator does.
