@@ -318,7 +318,8 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
     }
     host::check_privileges()?;
     let existed = host::nft(&["list", "tables"], "")?.lines().any(|t| t == "table inet higuma");
-    let ending = if existed { end_redirection(args)? } else { Ending::default() };
+    let was_redirecting = host::redirects_traffic();
+    let mut ending = if existed { end_redirection(args)? } else { Ending::default() };
 
     disable_unit()?;
     host::nft(&["-f", "-"], rules::DELETE)?;
@@ -326,12 +327,13 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
         Err(Errno::SRCH) => {}
         result => result.context("failed to remove the route for VIPs")?,
     }
-    ensure!(
-        !ending.is_stranded,
-        "the rules were removed, but the zone has not confirmed that the proxy left the mesh: it \
-         crashed, or could not reach the zone. Calls to its services can fail while \
-         `higuma inspect dataplanes` lists it: run `higuma delete dataplane NAME` at its zone"
-    );
+    if args.wait && !ending.has_proxy_left {
+        let problem = "the zone has not confirmed that a proxy of this host left the mesh. If one crashed or \
+                       could not reach the zone, calls to its services can fail while `higuma inspect \
+                       dataplanes` lists it: run `higuma delete dataplane NAME` at its zone";
+        ensure!(!was_redirecting, "the rules were removed, but {problem}");
+        ending.notes.push(format!("warning: no traffic was redirected, but {problem}"));
+    }
     if let Some(file) = host::find_saved_rules(&host::SAVED_FIREWALLS) {
         bail!(
             "the rules were removed, but {} has a copy, which would cut this host off at the next \
@@ -348,20 +350,19 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
 #[derive(Default)]
 struct Ending {
     notes: Vec<String>,
-    /// Whether other proxies may keep calling this host.
-    is_stranded: bool,
+    /// Whether the zone has confirmed the proxy's departure.
+    has_proxy_left: bool,
 }
 
 /// Stops redirecting, so that the table can be removed.
 fn end_redirection(args: &UninstallArgs) -> Result<Ending> {
     let proxy_uid = if args.wait { Some(host::proxy_uid()?) } else { None };
     let mut notes = vec!["Applications now accept connections without mTLS.".to_owned()];
-    let mut is_stranded = false;
     if let Some(uid) = proxy_uid {
         let left = Stage::Serving.wait_for_end(uid);
         left.context("the proxy is still in the mesh, so nothing was changed: stop it")?;
-        is_stranded = host::has_registered_proxy();
     }
+    let has_proxy_left = host::has_proxy_left();
     host::nft(&["-f", "-"], &rules::stop_redirecting())?;
     // Traffic works from here on, so nobody would notice an interruption until a boot restored the rules. The caller
     // repeats this, and reports an error.
@@ -380,7 +381,7 @@ fn end_redirection(args: &UninstallArgs) -> Result<Ending> {
              tracking entries were not deleted: {error}"
         ));
     }
-    Ok(Ending { notes, is_stranded })
+    Ok(Ending { notes, has_proxy_left })
 }
 
 /// Returns whether systemd has the unit, and would run it in this network namespace.

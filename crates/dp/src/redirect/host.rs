@@ -110,9 +110,9 @@ pub(super) fn proxy_uid() -> Result<u32> {
     uid.and_then(|uid| uid.parse().ok()).context("the rules name no user: omit --wait")
 }
 
-/// Returns whether the rules have seen a proxy register, but no confirmation that it has left the mesh.
-pub(super) fn has_registered_proxy() -> bool {
-    let set = nft(&["list", "set", "inet", "higuma", "registered"], "");
+/// Returns whether the last proxy has told the rules that it has left the mesh.
+pub(super) fn has_proxy_left() -> bool {
+    let set = nft(&["list", "set", "inet", "higuma", "deregistered"], "");
     set.is_ok_and(|set| set.contains("elements"))
 }
 

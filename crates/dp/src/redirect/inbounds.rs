@@ -32,8 +32,9 @@ pub(super) enum Announcement {
     /// The proxy accepts plaintext for all other destinations.
     Permissive,
     Strict,
-    /// Other proxies may call this one, even after it has crashed. This does not expire.
+    /// Other proxies may call this one, even after it has crashed.
     Registered,
+    /// The zone has confirmed that they have stopped. This does not expire.
     Deregistered,
 }
 

@@ -35,7 +35,7 @@ table inet higuma {
   set inbounds6 { type ipv6_addr . inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
   set ports { type inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
   set permissive { type pkt_type; flags dynamic, timeout; timeout 90s; size 8; }
-  set registered { type pkt_type; flags dynamic; size 8; }
+  set deregistered { type pkt_type; flags dynamic; size 8; }
 }
 flush table inet higuma
 flush set inet higuma resolvers4
@@ -184,7 +184,7 @@ impl Rules {
             Chain::new(
                 "inbound_guard",
                 "filter hook prerouting priority -190",
-                self.inbound_guard_chain(),
+                self.inbound_guard_chain(&["drop".to_owned()]),
             ),
             Chain::new("application", "nat hook output priority -120", self.application_chain()),
             Chain::new("outbound", "nat hook output priority -110", self.outbound_chain()),
@@ -259,8 +259,42 @@ impl Rules {
     }
 
     /// Returns the additions to [`script`](Self::script) that not every kernel supports. Each can fail on its own.
-    pub(super) fn optional_scripts(&self, timeouts: &[TrackingTimeout]) -> [String; 3] {
-        [self.refusal_script(), self.early_close_script(), self.timeout_script(timeouts)]
+    pub(super) fn optional_scripts(&self, timeouts: &[TrackingTimeout]) -> [String; 4] {
+        [
+            self.refusal_script(),
+            self.early_close_script(),
+            self.timeout_script(timeouts),
+            self.stale_entry_script(),
+        ]
+    }
+
+    /// Returns an addition to [`script`](Self::script) for a client that has forgotten a connection from before the
+    /// redirection, and reuses its port. The [guard](Self::inbound_guard_chain) would keep its entry for days.
+    ///
+    /// Since Linux 6.2, a reset makes the entry expire in 10 s. Each further SYN would renew it, so none reaches it meanwhile.
+    fn stale_entry_script(&self) -> String {
+        const IS_STALE: &str = "meta l4proto tcp ct status seen-reply";
+
+        let mut script = "flush chain inet higuma inbound_guard\n".to_owned();
+        let mut verdicts = Vec::new();
+        let mut quarantine = vec![NOT_SYN.to_owned()];
+        for (ip, version) in [("ip", 4), ("ip6", 6)] {
+            script += &format!(
+                "add set inet higuma stale{version} {{ type ipv{version}_addr . inet_service; \
+                 flags dynamic, timeout; timeout 12s; size 65535; }}\n"
+            );
+            let client = format!("{ip} saddr . tcp sport");
+            verdicts.push(format!("{IS_STALE} add @stale{version} {{ {client} }}"));
+            quarantine.push(format!("{client} @stale{version} drop"));
+        }
+        verdicts.push(format!("{IS_STALE} reject with tcp reset"));
+        verdicts.push("drop".to_owned());
+
+        for rule in self.inbound_guard_chain(&verdicts) {
+            script += &format!("add rule inet higuma inbound_guard {rule}\n");
+        }
+        let chain = Chain::new("quarantine", "filter hook prerouting priority raw", quarantine);
+        script + &add_chains(&[chain])
     }
 
     /// Returns an addition to [`script`](Self::script) that soon forgets reset and unanswered connections. A SYN that the
@@ -386,8 +420,8 @@ impl Rules {
             (Announcement::DeleteInbound, on_inbounds("delete")),
             (Announcement::Permissive, on_flag("update", "permissive")),
             (Announcement::Strict, on_flag("delete", "permissive")),
-            (Announcement::Registered, on_flag("add", "registered")),
-            (Announcement::Deregistered, on_flag("delete", "registered")),
+            (Announcement::Registered, on_flag("delete", "deregistered")),
+            (Announcement::Deregistered, on_flag("add", "deregistered")),
         ] {
             let length = UDP_HEADER_BYTES + announcement.payload_bytes();
             let datagram = format!("udp length {length} meta skuid {}", self.proxy_uid);
@@ -420,9 +454,9 @@ impl Rules {
         ["ip", "ip6"].map(|ip| format!("meta l4proto tcp dnat {ip} to {ip} daddr : {port}"))
     }
 
-    /// Drops the connections that would avoid the redirection. For example, a stray ACK creates a connection tracking
+    /// Applies `verdicts` to the connections that would avoid the redirection. For example, a stray ACK creates a connection tracking
     /// entry, and a SYN that reuses it goes where that went.
-    fn inbound_guard_chain(&self) -> Vec<String> {
+    fn inbound_guard_chain(&self, verdicts: &[String]) -> Vec<String> {
         let is_redirected =
             format!("meta l4proto tcp ct reply proto-src {} return", self.inbound_port);
 
@@ -432,7 +466,7 @@ impl Rules {
         actions.extend(PASSED_THROUGH);
         actions.push("ct state new ct status & confirmed == 0 return");
         actions.push(&is_redirected);
-        actions.push("drop");
+        actions.extend(verdicts.iter().map(String::as_str));
         self.for_inbound(&actions)
     }
 

@@ -173,6 +173,38 @@ async fn redirection_cannot_be_bypassed_or_intercepted() -> Result<()> {
     lab.finish()
 }
 
+/// Connects from a fixed port, and forgets the connection as in a power failure.
+const FORGETFUL_CLIENT: &str = r#"
+import socket, sys
+TCP_REPAIR = 19
+connection = socket.create_connection((sys.argv[1], 80), timeout=2, source_address=("", 700))
+connection.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+"#;
+
+const LISTEN_AS_PROXY: &str = r#"
+import os, signal, socket
+os.setuid(5678)
+listener = socket.create_server(("", 15006))
+signal.pause()
+"#;
+
+#[tokio::test]
+async fn client_can_reuse_the_port_of_a_forgotten_connection() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("python3"));
+    let lab = hosts().await?;
+    let vm = lab.address("vm")?.to_string();
+    let connect = || lab.exec("peer", "python3").args(["-c", FORGETFUL_CLIENT, &vm]).ok();
+
+    let _application = lab.endpoint("vm", "vm", 80)?.listen()?;
+    lab.cli_on("vm", &format!("{INSTALL} --standby")).ok().await?;
+    connect().await?;
+
+    lab.cli_on("vm", INSTALL).ok().await?;
+    let _proxy = lab.exec("vm", "python3").args(["-c", LISTEN_AS_PROXY]).into_command()?.spawn()?;
+    eventually("the client connects again", connect).await?;
+    lab.finish()
+}
+
 #[tokio::test]
 async fn forwarded_port_bypasses_the_proxy_only_if_excluded() -> Result<()> {
     require!(Namespaces, Binary("nft"), Binary("python3"));
@@ -295,9 +327,15 @@ async fn uninstall_tells_a_crash_from_an_earlier_exit() -> Result<()> {
     let output = lab.cli_on("stopped", "uninstall transparent-proxy --wait").ok().await?;
     assert_omits(&output.stderr, "warning");
 
+    // The rules are new, as after a reboot.
     lab.kill("crashed-dp").await?;
+    lab.exec("crashed", "nft").args(["delete", "table", "inet", "higuma"]).ok().await?;
+    lab.cli_on("crashed", INSTALL).ok().await?;
     let uninstall = lab.cli_on("crashed", "uninstall transparent-proxy --wait");
     uninstall.fails(1, "higuma delete dataplane").await?;
+
+    let repeated = lab.cli_on("crashed", "uninstall transparent-proxy --wait").ok().await?;
+    repeated.assert_stderr("higuma delete dataplane");
     lab.finish()
 }
 
