@@ -28,6 +28,9 @@ pub mod quota;
 pub mod rejection;
 pub mod tokens;
 
+/// The environment variable of a pod's sidecar with the path of a file, which exists once the pod is terminating.
+pub const TERMINATION_FILE_VARIABLE: &str = "HIGUMA_TERMINATION_FILE";
+
 schemas! {
     /// A page of a list.
     #[schemars(rename = "{T}List")]

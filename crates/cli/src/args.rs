@@ -223,7 +223,7 @@ pub(crate) enum DpCommand {
     ExecEnvoy(higuma_dp::ExecEnvoyArgs),
     /// Drain the inbound connections of a pod's sidecar (internal)
     #[command(hide = true)]
-    PreStop(higuma_dp::PreStopArgs),
+    PreStop,
 }
 
 #[derive(Debug, Subcommand)]

@@ -56,7 +56,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
             Ok(higuma_dp::run(*args).await?)
         }
         Command::Dp { command: DpCommand::ExecEnvoy(args) } => exec_envoy(&args),
-        Command::Dp { command: DpCommand::PreStop(args) } => Ok(higuma_dp::pre_stop(args).await?),
+        Command::Dp { command: DpCommand::PreStop } => Ok(higuma_dp::pre_stop()?),
         Command::Egress { command: EgressCommand::Run(args) } => {
             Ok(higuma_ingress::egress::run(*args).await?)
         }

@@ -207,11 +207,6 @@ impl Admin {
         self.post("/drain_listeners?graceful").await
     }
 
-    /// Ends each inbound HTTP connection after its next response. The listeners stay open.
-    pub(crate) async fn drain_inbound_connections(&self) -> Result<(), AdminError> {
-        self.post("/drain_listeners?graceful&inboundonly&skip_exit").await
-    }
-
     /// Fetches Envoy's metrics in Prometheus format. An empty `filter` selects all.
     pub(crate) async fn prometheus(
         &self,

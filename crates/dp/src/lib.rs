@@ -55,7 +55,7 @@ pub use kubelet::KubeletArgs;
 pub use lifecycle::{Sidecar, run_proxy};
 pub use outbounds::{BindError, BoundOutbounds};
 pub use ports::ReservedPort;
-pub use pre_stop::{PreStopArgs, pre_stop};
+pub use pre_stop::pre_stop;
 pub use service::ServiceArgs;
 pub use template::{VariableError, Variables};
 
@@ -70,6 +70,7 @@ use higuma_model::spec::IpFamilyMode;
 /// Returns a user-facing error if a flag or the file is invalid, the control plane rejects the
 /// proxy, or Envoy exits unexpectedly.
 pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
+    pre_stop::undo()?;
     args.proxy.certificate = match (args.tls_cert, args.tls_key, &args.dataplane_token_file) {
         (None, None, _) => None,
         (Some(certificate), Some(key), None) => Some(ClientCertificate { certificate, key }),

@@ -1,44 +1,27 @@
-//! The `preStop` hook of a pod's sidecar.
+//! The `preStop` hook of a pod's sidecar, which the kubelet runs as soon as the pod is deleted.
 //!
-//! The kubelet runs it as soon as the pod is deleted, but signals the agent only after the application has exited.
+//! It creates a file that Envoy's inbounds look for with each response. A change of routes would miss the requests in
+//! progress. Draining the listeners would delay the end of each HTTP/1.0 response without a length.
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::io::ErrorKind;
 
-use anyhow::{Context as _, Result, anyhow};
-use clap::Args;
+use anyhow::{Context as _, Result};
+use higuma_api::TERMINATION_FILE_VARIABLE;
 
-use crate::relay::Sockets;
-use crate::{Admin, AdminAddress};
-
-/// The flags of `higuma dp run` that locate Envoy's admin interface.
-#[derive(Args, Debug)]
-pub struct PreStopArgs {
-    #[arg(long, env = "HIGUMA_ADMIN")]
-    admin: Option<SocketAddr>,
-    #[arg(long, env = "HIGUMA_WORK_DIR")]
-    work_dir: Option<PathBuf>,
-}
-
-/// Makes each further response of the pod ask its client to reconnect (`higuma dp pre-stop`). Unlike a change of
-/// routes, that includes the requests in progress, and needs no control plane.
+/// Makes each further response of the pod ask its client to reconnect (`higuma dp pre-stop`).
 ///
 /// # Errors
-/// Fails if no Envoy responds.
-pub async fn pre_stop(args: PreStopArgs) -> Result<()> {
-    let mut addresses = Vec::from_iter(args.admin.map(AdminAddress::Port));
-    if addresses.is_empty() {
-        let sockets = Sockets::find_admin(args.work_dir.as_deref());
-        let sockets = sockets.context("failed to look for Envoy's admin socket")?;
-        addresses.extend(sockets.into_iter().map(AdminAddress::Socket));
-    }
+/// Fails outside a sidecar's container.
+pub fn pre_stop() -> Result<()> {
+    let path = std::env::var(TERMINATION_FILE_VARIABLE).context(TERMINATION_FILE_VARIABLE)?;
+    std::fs::write(&path, "").with_context(|| format!("failed to create {path}"))
+}
 
-    let mut failure = anyhow!("it has not started");
-    for address in addresses {
-        match Admin::new(&address)?.drain_inbound_connections().await {
-            Ok(()) => return Ok(()),
-            Err(error) => failure = error.into(),
-        }
+/// Undoes [`pre_stop`], which also runs when only the sidecar's container restarts.
+pub(crate) fn undo() -> Result<()> {
+    let Ok(path) = std::env::var(TERMINATION_FILE_VARIABLE) else { return Ok(()) };
+    match std::fs::remove_file(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        result => result.with_context(|| format!("failed to remove {path}")),
     }
-    Err(failure.context("failed to drain the inbound connections of Envoy"))
 }

@@ -122,11 +122,14 @@ pub(crate) fn is_reserved(label: &str) -> bool {
 
 /// Parses a list such as `80,8000-8080`, and skips its invalid items.
 pub(crate) fn port_ranges(list: &str) -> Vec<RangeInclusive<u16>> {
-    let parse = |range: &str| {
-        let (from, to) = range.split_once('-').unwrap_or((range, range));
-        Some(from.parse().ok()?..=to.parse().ok()?)
-    };
-    split(list).take(MAX_EXCLUDED_RANGES).filter_map(parse).collect()
+    split(list).take(MAX_EXCLUDED_RANGES).filter_map(port_range).collect()
+}
+
+/// Parses `PORT` or `FIRST-LAST`.
+pub(crate) fn port_range(text: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let range = first.parse().ok()?..=last.parse().ok()?;
+    (*range.start() > 0 && !range.is_empty()).then_some(range)
 }
 
 impl Pod {

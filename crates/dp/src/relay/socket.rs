@@ -28,9 +28,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay after a failed `accept`, for example when the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
-const DIRECTORY_PREFIX: &str = "higuma-agent-";
 const ADS: &str = "ads.sock";
-const ADMIN: &str = "admin.sock";
 
 /// Envoy's ADS stream. Dropping it makes Envoy open a new one.
 pub(super) struct Downstream {
@@ -48,7 +46,11 @@ impl Sockets {
     /// Creates the directory in `work_dir`, or in the temporary directory if a socket's path
     /// would be too long there.
     pub(crate) fn bind(work_dir: Option<&Path>) -> anyhow::Result<Self> {
-        let parent = Self::parent(work_dir);
+        let parents = work_dir.map(Path::to_owned).into_iter().chain([std::env::temp_dir()]);
+        let parent = parents
+            .filter_map(|parent| std::path::absolute(parent).ok())
+            .find(|parent| parent.to_str().is_some_and(|text| text.len() <= MAX_PARENT_BYTES))
+            .unwrap_or_else(|| "/tmp".into());
         Self::bind_in(&parent).with_context(|| {
             format!(
                 "failed to create a Unix socket in {}; set --work-dir to a writable \
@@ -58,30 +60,10 @@ impl Sockets {
         })
     }
 
-    /// Returns the admin sockets of all agents with this `work_dir`, including those that have crashed.
-    pub(crate) fn find_admin(work_dir: Option<&Path>) -> io::Result<Vec<PathBuf>> {
-        let mut sockets = Vec::new();
-        for entry in fs::read_dir(Self::parent(work_dir))? {
-            let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(DIRECTORY_PREFIX) {
-                sockets.push(entry.path().join(ADMIN));
-            }
-        }
-        Ok(sockets)
-    }
-
-    fn parent(work_dir: Option<&Path>) -> PathBuf {
-        let parents = work_dir.map(Path::to_owned).into_iter().chain([std::env::temp_dir()]);
-        parents
-            .filter_map(|parent| std::path::absolute(parent).ok())
-            .find(|parent| parent.to_str().is_some_and(|text| text.len() <= MAX_PARENT_BYTES))
-            .unwrap_or_else(|| "/tmp".into())
-    }
-
     fn bind_in(parent: &Path) -> io::Result<Self> {
         fs::create_dir_all(parent)?;
         let directory = tempfile::Builder::new()
-            .prefix(DIRECTORY_PREFIX)
+            .prefix("higuma-agent-")
             .rand_bytes(6)
             .permissions(Permissions::from_mode(0o700))
             .tempdir_in(parent)?;
@@ -95,7 +77,7 @@ impl Sockets {
     }
 
     pub(crate) fn admin(&self) -> PathBuf {
-        self.directory.path().join(ADMIN)
+        self.directory.path().join("admin.sock")
     }
 
     /// Serves one connection at a time, and sends each ADS stream to `streams`.

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args;
+use higuma_api::TERMINATION_FILE_VARIABLE;
 use higuma_model::spec::TransparentProxying;
 use higuma_model::{DEFAULT_MESH, labels};
 use higuma_serve::flags;
@@ -14,7 +15,7 @@ use super::{cni, revert};
 use crate::api::{check_length, items, reachable_backends, split, switch, text};
 use crate::dataplane::{
     BUILTIN_DNS_PORT, DIRECT_ACCESS, EXCLUDE_INBOUND_PORTS, GATEWAY, IP_FAMILY_MODE, PROBE_PORT,
-    PROBE_PROXY_PORT, PROXY_LABEL, REACHABLE_BACKENDS, REACHABLE_SERVICES,
+    PROBE_PROXY_PORT, PROXY_LABEL, REACHABLE_BACKENDS, REACHABLE_SERVICES, port_range,
 };
 use crate::objects::INJECTION_LABEL;
 use crate::token::AUDIENCE;
@@ -40,8 +41,10 @@ const WAIT_FOR_DRAIN: &str = "higuma.io/wait-for-drain";
 
 /// A check of an annotation's value, with a description of valid ones.
 type Check = (fn(&str) -> bool, &'static str);
-const PORTS: Check =
-    (|list| split(list).all(is_port_range), "ports or ranges such as 80,8000-8080");
+const PORTS: Check = (
+    |list| split(list).all(|item| port_range(item).is_some()),
+    "ports or ranges such as 80,8000-8080",
+);
 const NETWORKS: Check = (|list| split(list).all(is_network), "IP addresses or CIDR networks");
 const PORT: Check = (is_port, "a port");
 const SWITCH: Check = (|value| switch(value).is_some(), "enabled or disabled");
@@ -101,11 +104,6 @@ const LOG_LEVELS: [&str; 6] = ["trace", "debug", "info", "warning", "error", "cr
 
 fn is_port(text: &str) -> bool {
     text.parse::<std::num::NonZeroU16>().is_ok()
-}
-
-fn is_port_range(text: &str) -> bool {
-    let (from, to) = text.split_once('-').unwrap_or((text, text));
-    is_port(from) && is_port(to) && from.parse::<u16>().ok() <= to.parse().ok()
 }
 
 fn is_network(text: &str) -> bool {
@@ -403,6 +401,7 @@ impl Injection<'_> {
             ("HIGUMA_DATAPLANE_FILE", format!("{MOUNT}/dataplane.json")),
             ("HIGUMA_DATAPLANE_VAR", "POD_NAME,POD_IP".to_owned()),
             ("HIGUMA_STATE_DIR", "/tmp/state".to_owned()),
+            (TERMINATION_FILE_VARIABLE, "/tmp/terminating".to_owned()),
             ("HIGUMA_DIAGNOSTICS", "127.0.0.1:0".to_owned()),
             (
                 "HIGUMA_ADMIN",

@@ -15,6 +15,7 @@ use envoy_types::pb::envoy::extensions::filters::network::http_connection_manage
 use envoy_types::pb::envoy::extensions::http::early_header_mutation::header_mutation::v3::HeaderMutation as EarlyHeaderMutation;
 use envoy_types::pb::envoy::extensions::http::original_ip_detection::custom_header::v3::CustomHeaderConfig;
 use envoy_types::pb::google::protobuf::Any;
+use higuma_api::TERMINATION_FILE_VARIABLE;
 use higuma_policy::plan::UNDELIVERED_HEADER;
 
 use super::health::{GRPC_CHECK_PATH, SKIPPED_CHECK_STATUS};
@@ -54,7 +55,7 @@ pub(super) fn manager(
         Direction::Inbound => {
             manager.local_reply_config = Some(mark_undelivered());
             manager.access_log = vec![failures::http_inbound()];
-            manager.http_filters.splice(..0, limits::filters().chain([drain_after_undelivered()]));
+            manager.http_filters.splice(..0, limits::filters().chain([drain_filter(revision)]));
             if revision >= ListenerRevision::V2 {
                 accept_added_headers(&mut manager);
                 if mtls.is_none() {
@@ -180,11 +181,24 @@ fn mark_undelivered() -> hcm::LocalReplyConfig {
 
 /// Drains the connection after an undelivered request. An ingress pins each connection to one
 /// instance, so the retry would otherwise arrive here again. Envoy has no built-in setting for
-/// this.
-fn drain_after_undelivered() -> hcm::HttpFilter {
+/// this. It also drains it if the pod has begun to terminate since the request's route was chosen.
+fn drain_filter(revision: ListenerRevision) -> hcm::HttpFilter {
+    let mut prelude = String::new();
+    let mut condition = format!("response:headers():get(\"{UNDELIVERED_HEADER}\")");
+    if revision >= ListenerRevision::V2 {
+        prelude = format!(
+            r#"local termination_file = os.getenv("{TERMINATION_FILE_VARIABLE}")
+local function is_terminating()
+  local file = termination_file and io.open(termination_file)
+  return file and file:close()
+end
+"#
+        );
+        condition += " or is_terminating()";
+    }
+
     let code = format!(
-        "function envoy_on_response(response)\n  if \
-         response:headers():get(\"{UNDELIVERED_HEADER}\") then\n    \
+        "{prelude}function envoy_on_response(response)\n  if {condition} then\n    \
          response:streamInfo():drainConnectionUponCompletion()\n  end\nend\n"
     );
     let lua = Lua { default_source_code: Some(inline_text(code)), ..Default::default() };

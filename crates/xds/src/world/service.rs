@@ -95,7 +95,7 @@ pub(crate) struct RemoteEndpoints {
 
 impl RemoteEndpoints {
     /// Returns whether the set with these `tags` is one of the `externals`, behind its zone's egress.
-    pub(super) fn is_external_set(&self, tags: &Tags, externals: &[Arc<External>]) -> bool {
+    pub(super) fn leads_to_egress(&self, tags: &Tags, externals: &[Arc<External>]) -> bool {
         self.sets_without_ports.contains(tags) && externals.iter().any(|it| it.tags == *tags)
     }
 
@@ -401,7 +401,7 @@ impl Service {
         }
         for remote in self.remotes() {
             let all = remote.sets.iter().map(|(tags, _)| &**tags);
-            sets.extend(all.filter(|tags| !remote.is_external_set(tags, externals)));
+            sets.extend(all.filter(|tags| !remote.leads_to_egress(tags, externals)));
         }
         sets.into_iter().cloned().collect()
     }

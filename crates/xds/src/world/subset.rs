@@ -484,7 +484,7 @@ fn remote_localities(
     let mut matching = Cow::Borrowed(matching);
     if service.takeover(tags, preference.map(|it| &*it.locality)) == Takeover::Complete {
         let externals = &service.facts.externals;
-        matching.to_mut().retain(|set| !set.remote.is_external_set(set.tags, externals));
+        matching.to_mut().retain(|set| !set.remote.leads_to_egress(set.tags, externals));
     }
 
     let mut zones = if has_sni(service, tags) {

@@ -187,8 +187,13 @@ listeners:
               "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
               defaultSourceCode:
                 inlineString: |
+                  local termination_file = os.getenv("HIGUMA_TERMINATION_FILE")
+                  local function is_terminating()
+                    local file = termination_file and io.open(termination_file)
+                    return file and file:close()
+                  end
                   function envoy_on_response(response)
-                    if response:headers():get("x-higuma-undelivered") then
+                    if response:headers():get("x-higuma-undelivered") or is_terminating() then
                       response:streamInfo():drainConnectionUponCompletion()
                     end
                   end

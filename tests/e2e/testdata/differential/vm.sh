@@ -39,6 +39,16 @@ $mtls
 type: MeshTrafficPermission
 name: all
 spec: {from: [{targetRef: {kind: Mesh}, default: {action: Allow}}]}
+---
+type: ExternalService
+name: declared
+tags: {kuma.io/service: declared}
+networking: {address: declared.corp.test:8080}
+---
+type: ExternalService
+name: resolved
+tags: {kuma.io/service: resolved}
+networking: {address: resolved.corp.test:8080, disableHostDNSEntry: true}
 END
 }
 

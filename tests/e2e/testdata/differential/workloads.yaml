@@ -440,7 +440,7 @@
   difference:
     description: >-
       A caller's HTTP connection stays open when the application closes its own. **So a caller without a proxy gets a 503, or the gRPC status UNAVAILABLE, on an idle connection to an
-      application that has begun to shut down,** instead of connecting to another instance. In a pod, that affects only connections that get no response between its deletion
+      application that has begun to shut down,** instead of connecting to another instance. So does any caller of a pod's own address, as with a headless Service. In a pod, that affects only connections that get no response between its deletion
       and that shutdown. An application's own `Connection: close` is passed on if the response has a `Content-Length` of at most 8 KiB.
     output: open
     remedy: Declare the port's protocol as `tcp` while it has such callers, or have them retry the status 503.
@@ -520,11 +520,14 @@
   expect: all
   difference:
     description: >-
-      **A response to HTTP/1.0 or to `Connection: close`, which Python's `urllib` sends, can lose its end if its client reads slowly.** Envoy closes
+      **A response to HTTP/1.0 or to `Connection: close`, which Python's `urllib` sends, can lose its end if its client reads slowly.** So can one that an
+      unhealthy instance or a terminating pod sends to a caller without a proxy, or to a caller of its own address, because it ends that connection. Envoy closes
       such a connection once it has been unable to write for 1 s. That takes a response that exceeds the sockets' buffers: several megabytes if the client reads less than about 1 MB/s,
       or about 45 KB if the network loses its packets for that second.
     output: some
-    remedy: Use a client that keeps its connections alive, or declare the port's protocol as `tcp`.
+    remedy: >-
+      Declare the port's protocol as `tcp`. Except during a termination, a client that keeps its connections alive avoids it too. Raising Envoy's `delayedCloseTimeout`
+      with a patch makes clients wait that long for the end of each WebSocket and of each response that is cut off.
     remedied: download keep-alive
 
 - name: slow-stream-from-a-closing-server
@@ -780,8 +783,22 @@
   difference:
     description: Mesh names carry only TCP.
     output: failed
-    remedy: Send UDP to the host's own name or address.
+    remedy: Send UDP to the host's own address, or to a name that no ExternalService has.
     remedied: echo_udp $SERVER 20
+
+- name: host-of-an-external-service
+  only: vm
+  setup: |
+    compare_address() { if [ "$(lookup $1)" = $SERVER ]; then echo own; else echo other; fi; }
+  call: compare_address declared.corp.test
+  expect: own
+  difference:
+    description: >-
+      The host name of an ExternalService resolves to a VIP, also in pods. **UDP to that name is lost, and access rules with it no longer match that host,** as in
+      `pg_hba.conf` or a reloaded firewall. All its TCP ports go through the proxy, even if they or the host's address are excluded.
+    output: other
+    remedy: Set `disableHostDNSEntry` in the ExternalService, and call it as `SERVICE.mesh`.
+    remedied: compare_address resolved.corp.test
 
 - name: connection-opened-inside
   only: vm
