@@ -76,7 +76,7 @@ controlPlane:
   podLabels: {}
   podAnnotations: {}
   affinity: {}
-  # Defaults to spreading over nodes. A constraint without a labelSelector selects the component's pods.
+  # Defaults to spreading over nodes. A constraint without a labelSelector selects the component's pods of the same rollout.
   topologySpreadConstraints: []
   # The next three are also the defaults of the injector, the ingress, the egress and the backups.
   nodeSelector: {}

@@ -90,8 +90,14 @@ spec:
       topologySpreadConstraints:
         {{- $selector := dict "matchLabels" (dict "app.kubernetes.io/name" "higuma" "app.kubernetes.io/component" .name) }}
         {{- $byNode := dict "maxSkew" 1 "topologyKey" "kubernetes.io/hostname" "whenUnsatisfiable" "ScheduleAnyway" }}
+        {{- /* Counting the old pods of a rollout could put all the new ones on one node. */}}
+        {{- $ownPods := dict "labelSelector" $selector "matchLabelKeys" (list "pod-template-hash") }}
         {{- range or .values.topologySpreadConstraints (list $byNode) }}
-        - {{ toJson (mergeOverwrite (dict) . (dict "labelSelector" (or (index . "labelSelector") $selector))) }}
+        {{- if index . "labelSelector" }}
+        - {{ toJson . }}
+        {{- else }}
+        - {{ toJson (mergeOverwrite (dict) $ownPods .) }}
+        {{- end }}
         {{- end }}
 {{- end -}}
 

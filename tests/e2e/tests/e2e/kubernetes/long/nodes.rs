@@ -256,7 +256,23 @@ impl<'a> Nodes<'a> {
             "the network configuration has changed"
         );
         wait_for_calls(&load, &self.second).await?;
-        load.finish().await.map(drop)
+        load.finish().await?;
+        self.check_injectors_stay_spread().await
+    }
+
+    async fn check_injectors_stay_spread(&self) -> Result<()> {
+        let list_nodes = "kubectl -n kuma-system get pods -l app.kubernetes.io/component=injector \
+                          -o jsonpath={..spec.nodeName}";
+        for rollout in 0..3 {
+            let upgrade = format!("{UPGRADE} --wait --set injector.podLabels.rollout=r{rollout}");
+            self.cluster.run(&upgrade).await?;
+            super::wait_for_release(self.cluster, ZONE).await?;
+
+            let nodes = self.cluster.run(list_nodes).await?;
+            let nodes = Vec::from_iter(nodes.split_whitespace());
+            ensure!(nodes.len() == 2 && nodes[0] != nodes[1], "the injectors are on {nodes:?}");
+        }
+        Ok(())
     }
 
     /// Calls that are in flight can fail. The node returns with the plugin, but without its agent.
