@@ -27,6 +27,12 @@ use crate::{MAX_FORWARDS, NameTable, Sockets};
 use searches::{Expansion, Searches};
 
 const HEADER_BYTES: usize = 12;
+/// Flags in the third byte of a header (RFC 1035, section 4.1.1).
+const AUTHORITATIVE: u8 = 0x04;
+const TRUNCATED: u8 = 0x02;
+const RECURSION_DESIRED: u8 = 0x01;
+/// A flag in its fourth byte.
+const RECURSION_AVAILABLE: u8 = 0x80;
 const ID_BYTES: usize = 2;
 /// Fits the responses for more than 10,000 names. Clients that send cookies never repeat a query.
 const MAX_CACHE_BYTES: usize = 2 << 20;
@@ -325,7 +331,7 @@ impl DnsProxy {
         self.control_planes.iter().any(|host| name.starts_with(host))
     }
 
-    /// Tries each server until one does not fail or refuse, as a stub resolver does. A slow one can still answer
+    /// Tries each server until one has a usable response, as a stub resolver does. A slow one can still answer
     /// after the next has been asked, and may know a name that the next does not.
     async fn forward(&self, query: &[u8], transport: Transport) -> Vec<u8> {
         let resolver = self.resolver.borrow().clone();
@@ -348,6 +354,7 @@ impl DnsProxy {
             let Some(response) = response else { continue };
 
             let code = response_code(&response);
+            let is_unusable = is_unusable(&response, query);
             last = Some(response);
             if code == ResponseCode::NXDomain && pending.first().is_some_and(|it| *it < position) {
                 while let Ok(Some((_, other))) = timeout_at(deadline, exchanges.next()).await {
@@ -357,7 +364,7 @@ impl DnsProxy {
                     }
                 }
             }
-            if !matches!(code, ResponseCode::ServFail | ResponseCode::Refused) {
+            if !is_unusable {
                 break;
             }
         }
@@ -386,6 +393,23 @@ fn message_type(message: &[u8]) -> Option<MessageType> {
 /// `response` must have a whole header.
 fn response_code(response: &[u8]) -> ResponseCode {
     ResponseCode::from_low(response[3] & 0x0f)
+}
+
+/// Returns whether a stub resolver would ask its next server. Both messages must have a whole header.
+fn is_unusable(response: &[u8], query: &[u8]) -> bool {
+    match response_code(response) {
+        ResponseCode::ServFail | ResponseCode::Refused | ResponseCode::NotImp => true,
+        ResponseCode::NoError => query[2] & RECURSION_DESIRED != 0 && is_referral(response),
+        _ => false,
+    }
+}
+
+/// Returns whether a response comes from a server that neither knows the name nor looks it up.
+fn is_referral(response: &[u8]) -> bool {
+    let has_answers = response[6..8] != [0, 0];
+    !has_answers
+        && response[2] & (AUTHORITATIVE | TRUNCATED) == 0
+        && response[3] & RECURSION_AVAILABLE == 0
 }
 
 fn is_query(message: &[u8]) -> bool {
@@ -535,6 +559,18 @@ mod tests {
 
         respond(&first, ResponseCode::NoError).await;
         assert_eq!(forward.await, response(ResponseCode::NoError));
+    }
+
+    #[tokio::test]
+    async fn referral_is_not_an_answer_to_a_recursive_query() {
+        let Fixture { proxy, first, second } = Fixture::new(SERVER_TIMEOUT).await;
+        let mut query = QUERY;
+        query[2] = RECURSION_DESIRED;
+
+        let refer = respond(&first, ResponseCode::NoError);
+        let deny = timeout(SERVER_TIMEOUT, respond(&second, ResponseCode::NXDomain));
+        let (forwarded, (), _) = tokio::join!(proxy.forward(&query, Transport::Udp), refer, deny);
+        assert_eq!(forwarded, response(ResponseCode::NXDomain));
     }
 
     #[tokio::test]
