@@ -35,7 +35,7 @@ use crate::{
 };
 use crate::{host, lock, log_rotation, overload, redirect, replicas};
 use agent::Agent;
-use leave::{LEAVE_TIMEOUT, LeaveRequest, MIRROR_GRACE, MIRROR_TIMEOUT};
+use leave::{LEAVE_TIMEOUT, LeaveRequest, MIRROR_GRACE, MIRROR_TIMEOUT, RECONNECT_TIMEOUT};
 use metrics::ProxyMetrics;
 
 /// Poll interval until Envoy is ready. Short, because a rollout may be waiting.
@@ -44,6 +44,7 @@ const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeouts of the steps of a graceful shutdown, other than draining.
 const SHUTDOWN_STEPS: Duration = LEAVE_TIMEOUT
+    .saturating_add(RECONNECT_TIMEOUT)
     .saturating_add(MIRROR_TIMEOUT)
     .saturating_add(MIRROR_GRACE)
     .saturating_add(STOP_TIMEOUT);
@@ -463,16 +464,17 @@ impl Proxy {
             name: &self.document.name,
             instance: &self.instance,
         };
-        let replica = self.agent.status.replica();
-        let has_left = leave.send(&self.settings.control_plane, replica.as_deref()).await;
+        let has_left = leave.send(&self.settings.control_plane, &self.agent.status).await;
         let has_inbounds =
             self.document.dataplane().is_some_and(|it| !it.networking.inbound.is_empty());
         if has_inbounds && self.settings.control_plane.is_mirrored() {
             leave.wait_unmirrored(&self.settings.control_plane).await;
         }
         if self.sidecar.dns_port.is_some() {
-            if self.agent.inbounds.is_some() && (has_left || !has_inbounds) {
-                Inbounds::announce_deregistration();
+            if let Some(inbounds) = &self.agent.inbounds
+                && (has_left || !has_inbounds)
+            {
+                inbounds.announce_deregistration();
             }
             self.announce(Stage::Draining);
         }

@@ -186,7 +186,12 @@ impl Relay<'_> {
             return preference;
         }
         let client = self.control_plane.client();
-        let connection = match self.leaving.run_until_cancelled(self.select(&preference)).await {
+        let selected = if self.status.reconnects_to_leave.load(Relaxed) {
+            Some(self.select(&preference).await)
+        } else {
+            self.leaving.run_until_cancelled(self.select(&preference)).await
+        };
+        let connection = match selected {
             Some(Ok(connection)) => connection,
             Some(Err(link)) => {
                 self.status.set(link);

@@ -45,6 +45,8 @@ pub(crate) enum Link {
 /// State shared by the agent's tasks.
 #[derive(Debug, Default)]
 pub(crate) struct Status {
+    /// Whether the relay may open a stream although the proxy is leaving.
+    pub(crate) reconnects_to_leave: AtomicBool,
     pub(crate) link: watch::Sender<Link>,
     /// The error that prevents using the credential files on disk.
     pub(crate) reload_error: watch::Sender<Option<String>>,

@@ -70,7 +70,7 @@ impl Agent {
         };
         let shares_host = sidecar.dns_port.is_some() && !sidecar.kubelet.is_in_pod();
         Ok(Self {
-            inbounds: shares_host.then(Inbounds::default),
+            inbounds: shares_host.then(|| Inbounds::new(&document.mesh, &document.name)),
             admin: settings.admin.map_or_else(|| AdminAddress::Socket(sockets.admin()), Into::into),
             status: Status::default(),
             scrapes: Arc::default(),
@@ -163,7 +163,7 @@ impl Agent {
         Ok((config, resources))
     }
 
-    /// Relays ADS. After `leaving` is cancelled, only the current stream is served.
+    /// Relays ADS. After `leaving` is cancelled, it opens a stream only to leave.
     pub(super) async fn relay(
         &self,
         request: &Request,

@@ -1,23 +1,28 @@
 //! Deregistration of the proxy before Envoy stops (`POST /leave`).
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use http::StatusCode;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use crate::ControlPlane;
+use crate::status::Status;
 
 /// The control plane responds once peers have acknowledged the removal. A slow one must not block
 /// shutdown.
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a proxy without a stream tries to open one in order to leave. It covers the election of a new zone leader.
+pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest time that a leaving proxy waits for Kuma to delete its mirror. It covers the election
 /// of a new zone leader.
 pub(super) const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that Kuma's proxies get to apply that deletion. Kuma needs about two seconds.
 pub(super) const MIRROR_GRACE: Duration = Duration::from_secs(5);
-const MIRROR_RETRY_DELAY: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The body of `POST /leave`.
 #[derive(Debug, Serialize)]
@@ -29,15 +34,52 @@ pub(super) struct LeaveRequest<'a> {
     pub(super) instance: &'a str,
 }
 
+/// The result of asking each replica once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Left,
+    /// The zone is reachable, but only a replica with the proxy's stream can remove it.
+    NoStream,
+    Failed,
+}
+
 impl LeaveRequest<'_> {
     /// Notifies the replica that serves the stream, falling back to the others. Returns whether one has
     /// confirmed. Otherwise, closing Envoy's stream eventually has the same effect.
-    pub(super) async fn send(&self, control_plane: &ControlPlane, first: Option<&str>) -> bool {
-        let result = timeout(LEAVE_TIMEOUT, self.try_replicas(control_plane, first)).await;
-        if result.is_err() {
-            tracing::warn!("leave request timed out after {LEAVE_TIMEOUT:?}; continuing shutdown");
+    pub(super) async fn send(&self, control_plane: &ControlPlane, status: &Status) -> bool {
+        let ask = || self.try_replicas(control_plane, status);
+        // The first request may use a connection that a restarted replica no longer knows.
+        let ask_twice = async {
+            match ask().await {
+                Outcome::Failed => ask().await,
+                outcome => outcome,
+            }
+        };
+        match timeout(LEAVE_TIMEOUT, ask_twice).await {
+            Ok(Outcome::Left) => return true,
+            Ok(Outcome::NoStream) => {}
+            Ok(Outcome::Failed) => return false,
+            Err(_) => {
+                tracing::warn!(
+                    "leave request timed out after {LEAVE_TIMEOUT:?}; continuing shutdown"
+                );
+                return false;
+            }
         }
-        result == Ok(true)
+
+        tracing::info!("reconnecting to the zone in order to leave the mesh");
+        status.reconnects_to_leave.store(true, Relaxed);
+        let retries = async {
+            while ask().await != Outcome::Left {
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        let result = timeout(RECONNECT_TIMEOUT, retries).await;
+        status.reconnects_to_leave.store(false, Relaxed);
+        if result.is_err() {
+            tracing::warn!("failed to reconnect within {RECONNECT_TIMEOUT:?}; continuing shutdown");
+        }
+        result.is_ok()
     }
 
     /// Waits until Kuma's proxies no longer call this one. Its Envoy keeps serving them meanwhile.
@@ -53,7 +95,7 @@ impl LeaveRequest<'_> {
                         return;
                     }
                 }
-                sleep(MIRROR_RETRY_DELAY).await;
+                sleep(RETRY_DELAY).await;
             }
         };
         match timeout(MIRROR_TIMEOUT, confirmed).await {
@@ -65,7 +107,10 @@ impl LeaveRequest<'_> {
         }
     }
 
-    async fn try_replicas(&self, control_plane: &ControlPlane, first: Option<&str>) -> bool {
+    async fn try_replicas(&self, control_plane: &ControlPlane, status: &Status) -> Outcome {
+        let first = status.replica();
+        let first = first.as_deref();
+        let mut outcome = Outcome::Failed;
         let others = control_plane.addresses();
         let others = others.iter().map(String::as_str);
         for address in first.into_iter().chain(others.filter(|address| Some(*address) != first)) {
@@ -73,7 +118,10 @@ impl LeaveRequest<'_> {
                 Ok(response) if response.status.is_success() => {
                     tracing::info!(control_plane = address, "left the mesh");
                     control_plane.set_mirrored(flag(&response.body, "mirrored"));
-                    return true;
+                    return Outcome::Left;
+                }
+                Ok(response) if response.status == StatusCode::NOT_FOUND => {
+                    outcome = Outcome::NoStream;
                 }
                 Ok(response) => {
                     let status = response.status.as_u16();
@@ -84,7 +132,7 @@ impl LeaveRequest<'_> {
                 }
             }
         }
-        false
+        outcome
     }
 }
 

@@ -110,10 +110,13 @@ pub(super) fn proxy_uid() -> Result<u32> {
     uid.and_then(|uid| uid.parse().ok()).context("the rules name no user: omit --wait")
 }
 
-/// Returns whether the last proxy has told the rules that it has left the mesh.
+/// Returns whether the last proxy has told the rules that it has left the mesh, and no earlier one can still be registered.
 pub(super) fn has_proxy_left() -> bool {
-    let set = nft(&["list", "set", "inet", "higuma", "deregistered"], "");
-    set.is_ok_and(|set| set.contains("elements"))
+    let has_elements = |set: &str| {
+        let listing = nft(&["list", "set", "inet", "higuma", set], "");
+        listing.is_ok_and(|listing| listing.contains("elements"))
+    };
+    has_elements("deregistered") && !has_elements("registered")
 }
 
 /// Returns the timeouts of this network namespace that the rules must keep.

@@ -77,18 +77,29 @@ struct InboundListener {
     passes_through: bool,
 }
 
-/// The inbound listeners of a transparent proxy, by name.
-#[derive(Debug, Default)]
-pub(crate) struct Inbounds(Mutex<BTreeMap<String, InboundListener>>);
+/// The inbound listeners of a transparent proxy.
+#[derive(Debug)]
+pub(crate) struct Inbounds {
+    /// By name.
+    listeners: Mutex<BTreeMap<String, InboundListener>>,
+    /// Its port is a hash of the proxy's name, which tells it from a predecessor with another.
+    identity: SocketAddr,
+}
 
 impl Inbounds {
+    pub(crate) fn new(mesh: &str, name: &str) -> Self {
+        let [high, low, ..] = crc32fast::hash(format!("{mesh}/{name}").as_bytes()).to_be_bytes();
+        let port = u16::from_be_bytes([high, low]).max(1);
+        Self { listeners: Mutex::default(), identity: SocketAddr::new(NOWHERE.ip(), port) }
+    }
+
     /// Announces the listeners in a response for Envoy, so that the rules follow them before they are acknowledged.
     pub(crate) fn record(&self, response: &Response) -> Result<(), DecodeError> {
         if response.type_url != LISTENER {
             return Ok(());
         }
 
-        let mut listeners = lock(&self.0);
+        let mut listeners = lock(&self.listeners);
         for resource in &response.resources {
             let TypedResource { name, any } = TypedResource::decode(resource.clone())?;
             let Some((address, any)) = inbound_address(&name).zip(any) else { continue };
@@ -116,20 +127,20 @@ impl Inbounds {
     pub(crate) async fn keep_announced(&self) -> Infallible {
         loop {
             tokio::time::sleep(ANNOUNCE_INTERVAL).await;
-            announce(&lock(&self.0));
+            announce(&lock(&self.listeners));
             self.announce_registration();
         }
     }
 
     /// Makes `higuma uninstall` fail until [`announce_deregistration`](Self::announce_deregistration).
     pub(crate) fn announce_registration(&self) {
-        if !lock(&self.0).is_empty() {
-            Announcement::Registered.send(NOWHERE);
+        if !lock(&self.listeners).is_empty() {
+            Announcement::Registered.send(self.identity);
         }
     }
 
-    pub(crate) fn announce_deregistration() {
-        Announcement::Deregistered.send(NOWHERE);
+    pub(crate) fn announce_deregistration(&self) {
+        Announcement::Deregistered.send(self.identity);
     }
 }
 

@@ -35,6 +35,7 @@ table inet higuma {
   set inbounds6 { type ipv6_addr . inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
   set ports { type inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
   set permissive { type pkt_type; flags dynamic, timeout; timeout 90s; size 8; }
+  set registered { type inet_service; flags dynamic, timeout; timeout 6m; size 65535; }
   set deregistered { type pkt_type; flags dynamic; size 8; }
 }
 flush table inet higuma
@@ -323,10 +324,10 @@ impl Rules {
     }
 
     /// Returns an addition to [`script`](Self::script) that leaves an undeclared destination alone unless something
-    /// listens there. Its clients then get a refusal, and can try their next address.
+    /// listens on all addresses. Its clients then get a refusal and can try their next address, or reach another server
+    /// that sees their own.
     fn refusal_script(&self) -> String {
-        // This matches any ordinary socket.
-        let [v4, v6] = self.redirects().map(|redirect| format!("socket transparent 0 {redirect}"));
+        let [v4, v6] = self.redirects().map(|redirect| format!("socket wildcard 1 {redirect}"));
 
         let mut script = "flush chain inet higuma inbound_last\n".to_owned();
         for rule in self.for_inbound(&[OTHER_PORT, &v4, &v6]) {
@@ -414,14 +415,20 @@ impl Rules {
         };
         let on_flag = |verb: &str, set: &str| vec![format!("{verb} @{set} {{ meta pkttype }}")];
 
+        let on_registration = |name_verb: &str, flag_verb: &str| {
+            let mut actions = on_flag(flag_verb, "deregistered");
+            actions.push(format!("{name_verb} @registered {{ udp dport }}"));
+            actions
+        };
+
         let mut rules = Vec::new();
         for (announcement, actions) in [
             (Announcement::AddInbound, on_inbounds("update")),
             (Announcement::DeleteInbound, on_inbounds("delete")),
             (Announcement::Permissive, on_flag("update", "permissive")),
             (Announcement::Strict, on_flag("delete", "permissive")),
-            (Announcement::Registered, on_flag("delete", "deregistered")),
-            (Announcement::Deregistered, on_flag("add", "deregistered")),
+            (Announcement::Registered, on_registration("update", "delete")),
+            (Announcement::Deregistered, on_registration("delete", "add")),
         ] {
             let length = UDP_HEADER_BYTES + announcement.payload_bytes();
             let datagram = format!("udp length {length} meta skuid {}", self.proxy_uid);

@@ -354,7 +354,8 @@
     description: For the same reason, a client does not try the next address of a host name.
     output: failed
     remedy: >-
-      Exclude those addresses, with `--exclude-outbound-networks` or the annotation `traffic.kuma.io/exclude-outbound-ips`.
+      Exclude the addresses of servers outside the mesh, with `--exclude-outbound-networks` or the annotation `traffic.kuma.io/exclude-outbound-ips`.
+      For a headless Service in the mesh, have the client retry, or call a Service with a cluster IP.
     remedied: http --resolve both:8080:$EXCLUDED,$OUTSIDE both:8080
 
 - name: fallback-from-stopped-application
@@ -440,7 +441,7 @@
   difference:
     description: >-
       A caller's HTTP connection stays open when the application closes its own. **So a caller without a proxy gets a 503, or the gRPC status UNAVAILABLE, on an idle connection to an
-      application that has begun to shut down,** instead of connecting to another instance. So does any caller of a pod's own address, as with a headless Service. In a pod, that affects only connections that get no response between its deletion
+      application that has begun to shut down,** instead of connecting to another instance. So does any caller of a pod's own address, as with a headless Service. In a pod, that affects only connections on which no response begins between its deletion
       and that shutdown. An application's own `Connection: close` is passed on if the response has a `Content-Length` of at most 8 KiB.
     output: open
     remedy: Declare the port's protocol as `tcp` while it has such callers, or have them retry the status 503.
@@ -600,7 +601,7 @@
   expect: '10'
   difference:
     description: >-
-      The application sees the clients of an inbound as `127.0.0.6`. So a rule that trusts 127.0.0.0/8 admits them all, and a limit for
+      The application sees the clients of an inbound as `127.0.0.6`, at all addresses of a socket that is not bound to one. So a rule that trusts 127.0.0.0/8 admits them all, and a limit for
       each client applies to all together, and to a pod's probes.
     output: '127'
     remedy: >-
@@ -797,7 +798,7 @@
       The host name of an ExternalService resolves to a VIP, also in pods. **UDP to that name is lost, and access rules with it no longer match that host,** as in
       `pg_hba.conf` or a reloaded firewall. All its TCP ports go through the proxy, even if they or the host's address are excluded.
     output: other
-    remedy: Set `disableHostDNSEntry` in the ExternalService, and call it as `SERVICE.mesh`.
+    remedy: Set `disableHostDNSEntry` in every ExternalService with that host, and call each as `SERVICE.mesh`.
     remedied: compare_address resolved.corp.test
 
 - name: connection-opened-inside

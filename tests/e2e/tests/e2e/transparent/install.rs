@@ -6,8 +6,7 @@ use higuma_e2e::*;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::instance;
-use crate::support::wait_eq;
-use crate::support::{ExecExt as _, assert_omits};
+use crate::support::{ExecExt as _, assert_omits, wait_eq, wait_output};
 
 const INSTALL: &str = "install transparent-proxy --proxy-user 5678";
 
@@ -236,6 +235,31 @@ async fn forwarded_port_bypasses_the_proxy_only_if_excluded() -> Result<()> {
 }
 
 #[tokio::test]
+async fn server_at_another_address_of_an_inbound_port_sees_its_clients() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    const OTHER_ADDRESS: [u8; 4] = [10, 77, 1, 201];
+
+    let topology = Topology::new()
+        .zone("peer", 1)
+        .workload("peer", Workload::new("vm").transparent())
+        .manifests(&[&mesh_with_mode("PERMISSIVE")]);
+    let lab = Lab::namespaces(topology).await?;
+    lab.kill("vm-app").await?;
+    lab.network("vm")?.configure("ip -batch -", "addr add 10.77.1.201/16 dev eth0")?;
+    let listener = lab.network("vm")?.endpoint((OTHER_ADDRESS, 8080)).listen()?;
+
+    eventually("the server sees its client's address", || async {
+        let mut connection = lab.network("peer")?.endpoint((OTHER_ADDRESS, 8080)).connect().await?;
+        connection.write_all(b"plaintext").await?;
+        let (_, client) = listener.accept().await?;
+        ensure!(client == connection.local_addr()?, "it sees {client}");
+        Ok(())
+    })
+    .await?;
+    lab.finish()
+}
+
+#[tokio::test]
 async fn forwarded_ports_follow_the_mtls_mode() -> Result<()> {
     require!(Namespaces, Binary("nft"), Binary("curl"));
     let topology = Topology::new()
@@ -336,6 +360,26 @@ async fn uninstall_tells_a_crash_from_an_earlier_exit() -> Result<()> {
 
     let repeated = lab.cli_on("crashed", "uninstall transparent-proxy --wait").ok().await?;
     repeated.assert_stderr("higuma delete dataplane");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn proxy_leaves_although_it_has_yet_to_reconnect() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    let topology =
+        Topology::new().zone("solo", 1).workload("solo", Workload::new("web").transparent());
+    let lab = Lab::namespaces(topology).await?;
+
+    lab.signal("web-dp", Signal::STOP)?;
+    lab.kill("remote-solo").await?;
+    lab.start("remote-solo").await?;
+    wait_output(&lab, "get dataplanes", "web").await?;
+    lab.signal("web-dp", Signal::TERM)?;
+    lab.signal("web-dp", Signal::CONT)?;
+
+    lab.cli_on("web", "uninstall transparent-proxy --wait").ok().await?;
+    assert_eq!(lab.wait_exit("web-dp").await?, Some(0));
+    assert_omits(&lab.cli("get dataplanes").ok().await?.stdout, "web");
     lab.finish()
 }
 
