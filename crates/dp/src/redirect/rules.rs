@@ -281,10 +281,10 @@ impl Rules {
         let mut quarantine = vec![NOT_SYN.to_owned()];
         for (ip, version) in [("ip", 4), ("ip6", 6)] {
             script += &format!(
-                "add set inet higuma stale{version} {{ type ipv{version}_addr . inet_service; \
+                "add set inet higuma stale{version} {{ type ipv{version}_addr . inet_service . inet_service; \
                  flags dynamic, timeout; timeout 12s; size 65535; }}\n"
             );
-            let client = format!("{ip} saddr . tcp sport");
+            let client = format!("{ip} saddr . tcp sport . tcp dport");
             verdicts.push(format!("{IS_STALE} add @stale{version} {{ {client} }}"));
             quarantine.push(format!("{client} @stale{version} drop"));
         }

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::time::Duration;
 
 use higuma_e2e::kubernetes::{Cluster, MESH, service};
 use higuma_e2e::*;
 use tokio::sync::Mutex;
-use tokio::task::JoinSet;
 
 use super::HIGUMA;
 
@@ -401,9 +399,6 @@ async fn check_ignored_service(namespace: &Namespace<'_>, clients: &Clients) -> 
 
 /// Checks that a deleted pod asks a client without a sidecar to reconnect, even if its request began earlier.
 async fn check_requests_in_progress(namespace: &Namespace<'_>, clients: &Clients) -> Result<()> {
-    const REQUESTS: usize = 20;
-    const RESPONSE_INTERVAL: Duration = Duration::from_millis(500);
-
     let cluster = namespace.cluster;
     let upstream = SocketAddr::from((Ipv4Addr::LOCALHOST, 7777));
     let mut pod = demo_pod(cluster, "slow");
@@ -418,25 +413,21 @@ async fn check_requests_in_progress(namespace: &Namespace<'_>, clients: &Clients
     let network = Network::from_pid(cluster.pid("demo-app.*--instance slow-pod").await?)?;
     let listener = network.endpoint(upstream).listen()?;
 
-    let mut requests = JoinSet::new();
-    let mut held = Vec::new();
-    for _ in 0..REQUESTS {
-        let mut connection = endpoint.http().await?;
-        requests.spawn(async move { connection.get("/call/test").await });
-        held.push(listener.accept().await?);
-    }
+    let pod = namespace.kubectl("get pods -l app=slow -o name").await?;
+    let pod = pod.trim();
 
-    // The application responds once its own call has failed. Each response polls for the sidecar's hook.
-    namespace.kubectl("delete deployment slow --wait=false").await?;
-    for call in held {
-        tokio::time::sleep(RESPONSE_INTERVAL).await;
-        drop(call);
-        let response = requests.join_next().await.context("no request is left")???;
-        if response.headers.contains_key("connection") {
-            return Ok(());
-        }
-    }
-    bail!("no response asked its client to reconnect")
+    // The application responds once its own call has failed.
+    let delete_during_call = async {
+        let _call = listener.accept().await?;
+        namespace.kubectl("delete deployment slow --wait=false").await?;
+        let has_run = format!("exec {pod} -c kuma-sidecar -- sh -c 'test -e /tmp/terminating'");
+        eventually("the sidecar's hook has run", || namespace.kubectl(&has_run)).await
+    };
+
+    let mut connection = endpoint.http().await?;
+    let (response, _) = tokio::try_join!(connection.get("/call/test"), delete_during_call)?;
+    ensure!(response.headers.contains_key("connection"), "it stays open: {response:?}");
+    Ok(())
 }
 
 /// Switches a Service without a selector between the pods `blue` and `green`, as a database's operator does.
