@@ -34,7 +34,7 @@ pub(super) enum Announcement {
     Strict,
     /// Other proxies may call this one, even after it has crashed.
     Registered,
-    /// The zone has confirmed that they have stopped. This does not expire.
+    /// The zone has accepted the deregistration of this proxy. This does not expire.
     Deregistered,
 }
 
@@ -82,7 +82,7 @@ struct InboundListener {
 pub(crate) struct Inbounds {
     /// By name.
     listeners: Mutex<BTreeMap<String, InboundListener>>,
-    /// Its port is a hash of the proxy's name, which tells it from a predecessor with another.
+    /// The destination of registration announcements. Its port is a hash of the proxy's name.
     identity: SocketAddr,
 }
 

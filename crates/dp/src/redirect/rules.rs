@@ -26,7 +26,8 @@ pub(super) const ACTIVE_PROBE_PORT: u16 = 10;
 pub(super) const INBOUND_PROBE_ADDRESS: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 1);
 
 /// Empties the table, except for the [announcements](Announcement) of the agent. Its inbounds outlast its mode, so
-/// that none bypasses the proxy while they expire. The other sets have the host's current and former resolvers.
+/// that none bypasses the proxy while they expire. A registration outlasts the five minutes for which a zone keeps a
+/// disconnected proxy. The other sets have the host's current and former resolvers.
 const RESET: &str = "\
 table inet higuma {
   set resolvers4 { type ipv4_addr; flags dynamic; size 256; }

@@ -119,7 +119,7 @@ fn intercepted_server_warning(before: &Snapshot, after: &Snapshot, key: &Key) ->
     })
 }
 
-/// Warns about a new Dataplane that is an endpoint at once. One that a proxy registers is none until that listens.
+/// Warns that a new Dataplane receives traffic immediately. A registered proxy receives none until its Envoy listens.
 fn absent_proxy_warning(state: &Snapshot, key: &Key) -> Option<String> {
     let dataplane = state.get(key)?.decode::<Dataplane>().ok()?;
     let is_endpoint = dataplane.networking.inbound.iter().any(Inbound::is_ready);
