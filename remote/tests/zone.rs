@@ -391,7 +391,10 @@ async fn leave_responds_after_proxy_is_removed() {
     }
     let leave = json!({"mesh": "default", "name": "web-1", "instance": "a"});
     let (status, body) = zone.post("/leave", &leave).await;
-    assert_eq!((status, body), (200, json!({"confirmed": true, "mirrored": false})));
+    assert_eq!(
+        (status, body),
+        (200, json!({"confirmed": true, "pending": false, "mirrored": false}))
+    );
     assert_eq!(zone.dataplanes().await, [] as [&str; 0]);
     let has_listeners =
         envoy.resources.borrow().get("listener").is_some_and(|resources| !resources.is_empty());

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use hickory_proto::op::{Message, MessageType, Metadata, ResponseCode};
+use hickory_proto::op::{Header, Message, MessageType, Metadata, ResponseCode};
+use hickory_proto::serialize::binary::BinDecodable as _;
 use higuma_model::vip::is_mesh_name;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
@@ -27,12 +28,6 @@ use crate::{MAX_FORWARDS, NameTable, Sockets};
 use searches::{Expansion, Searches};
 
 const HEADER_BYTES: usize = 12;
-/// Flags in the third byte of a header (RFC 1035, section 4.1.1).
-const AUTHORITATIVE: u8 = 0x04;
-const TRUNCATED: u8 = 0x02;
-const RECURSION_DESIRED: u8 = 0x01;
-/// A flag in its fourth byte.
-const RECURSION_AVAILABLE: u8 = 0x80;
 const ID_BYTES: usize = 2;
 /// Fits the responses for more than 10,000 names. Clients that send cookies never repeat a query.
 const MAX_CACHE_BYTES: usize = 2 << 20;
@@ -354,17 +349,19 @@ impl DnsProxy {
             let Some(response) = response else { continue };
 
             let code = response_code(&response);
-            let is_unusable = is_unusable(&response, query);
+            let is_usable = !is_unusable(&response, query);
             last = Some(response);
             if code == ResponseCode::NXDomain && pending.first().is_some_and(|it| *it < position) {
                 while let Ok(Some((_, other))) = timeout_at(deadline, exchanges.next()).await {
-                    if other.as_deref().map(response_code) == Some(ResponseCode::NoError) {
-                        last = other;
+                    let Some(other) = other else { continue };
+                    if response_code(&other) == ResponseCode::NoError && !is_referral(&other, query)
+                    {
+                        last = Some(other);
                         break;
                     }
                 }
             }
-            if !is_unusable {
+            if is_usable {
                 break;
             }
         }
@@ -395,21 +392,24 @@ fn response_code(response: &[u8]) -> ResponseCode {
     ResponseCode::from_low(response[3] & 0x0f)
 }
 
-/// Returns whether a stub resolver would ask its next server. Both messages must have a whole header.
+/// Returns whether a stub resolver would ask its next server. `response` must have a whole header.
 fn is_unusable(response: &[u8], query: &[u8]) -> bool {
     match response_code(response) {
         ResponseCode::ServFail | ResponseCode::Refused | ResponseCode::NotImp => true,
-        ResponseCode::NoError => query[2] & RECURSION_DESIRED != 0 && is_referral(response),
+        ResponseCode::NoError => is_referral(response, query),
         _ => false,
     }
 }
 
-/// Returns whether a response comes from a server that neither knows the name nor looks it up.
-fn is_referral(response: &[u8]) -> bool {
-    let has_answers = response[6..8] != [0, 0];
-    !has_answers
-        && response[2] & (AUTHORITATIVE | TRUNCATED) == 0
-        && response[3] & RECURSION_AVAILABLE == 0
+/// Returns whether a server neither knows the name nor has looked it up, although the query asks for that.
+fn is_referral(response: &[u8], query: &[u8]) -> bool {
+    let Ok(query) = Header::from_bytes(query) else { return false };
+    let Ok(Header { metadata, counts }) = Header::from_bytes(response) else { return false };
+    query.metadata.recursion_desired
+        && counts.answers == 0
+        && !metadata.authoritative
+        && !metadata.truncation
+        && !metadata.recursion_available
 }
 
 fn is_query(message: &[u8]) -> bool {
@@ -565,12 +565,23 @@ mod tests {
     async fn referral_is_not_an_answer_to_a_recursive_query() {
         let Fixture { proxy, first, second } = Fixture::new(SERVER_TIMEOUT).await;
         let mut query = QUERY;
-        query[2] = RECURSION_DESIRED;
+        query[2] = 0x01; // Recursion desired.
 
         let refer = respond(&first, ResponseCode::NoError);
         let deny = timeout(SERVER_TIMEOUT, respond(&second, ResponseCode::NXDomain));
         let (forwarded, (), _) = tokio::join!(proxy.forward(&query, Transport::Udp), refer, deny);
         assert_eq!(forwarded, response(ResponseCode::NXDomain));
+    }
+
+    #[tokio::test]
+    async fn next_server_is_asked_after_not_implemented() {
+        let Fixture { proxy, first, second } = Fixture::new(SERVER_TIMEOUT).await;
+
+        let reject = respond(&first, ResponseCode::NotImp);
+        let answer = timeout(SERVER_TIMEOUT, respond(&second, ResponseCode::NoError));
+        let (forwarded, (), _) =
+            tokio::join!(proxy.forward(&QUERY, Transport::Udp), reject, answer);
+        assert_eq!(forwarded, response(ResponseCode::NoError));
     }
 
     #[tokio::test]

@@ -35,7 +35,9 @@ use crate::{
 };
 use crate::{host, lock, log_rotation, overload, redirect, replicas};
 use agent::Agent;
-use leave::{LEAVE_TIMEOUT, LeaveRequest, MIRROR_GRACE, MIRROR_TIMEOUT, RECONNECT_TIMEOUT};
+use leave::{
+    Departure, LEAVE_TIMEOUT, LeaveRequest, MIRROR_GRACE, MIRROR_TIMEOUT, RECONNECT_TIMEOUT,
+};
 use metrics::ProxyMetrics;
 
 /// Poll interval until Envoy is ready. Short, because a rollout may be waiting.
@@ -464,7 +466,7 @@ impl Proxy {
             name: &self.document.name,
             instance: &self.instance,
         };
-        let has_left = leave.send(&self.settings.control_plane, &self.agent.status).await;
+        let departure = leave.send(&self.settings.control_plane, &self.agent.status).await;
         let has_inbounds =
             self.document.dataplane().is_some_and(|it| !it.networking.inbound.is_empty());
         if has_inbounds && self.settings.control_plane.is_mirrored() {
@@ -472,7 +474,7 @@ impl Proxy {
         }
         if self.sidecar.dns_port.is_some() {
             if let Some(inbounds) = &self.agent.inbounds
-                && (has_left || !has_inbounds)
+                && (departure == Departure::Confirmed || !has_inbounds)
             {
                 inbounds.announce_deregistration();
             }

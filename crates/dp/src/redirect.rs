@@ -330,7 +330,8 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
     if args.wait && !ending.has_proxy_left {
         let problem = "the zone has not confirmed that a proxy of this host left the mesh. If one crashed or \
                        could not reach the zone, calls to its services can fail while `higuma inspect \
-                       dataplanes` lists it: run `higuma delete dataplane NAME` at its zone";
+                       dataplanes` lists it: run `higuma delete dataplane NAME` at its zone. Otherwise, \
+                       `higuma wait` there names the proxies that may still call it";
         ensure!(!was_redirecting, "the rules were removed, but {problem}");
         ending.notes.push(format!("warning: no traffic was redirected, but {problem}"));
     }

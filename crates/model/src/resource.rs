@@ -192,9 +192,9 @@ impl Resource {
         self.labels.contains_key(labels::SILENT)
     }
 
-    /// Returns whether this proxy has the [`labels::STARTING`] label.
+    /// Returns whether this proxy is labeled as [`labels::STARTING`].
     pub fn is_starting(&self) -> bool {
-        self.labels.contains_key(labels::STARTING)
+        self.labels.get(labels::STARTING).is_some_and(|value| value == "true")
     }
 
     /// Returns whether this Dataplane is only an endpoint, which no proxy connects as.
@@ -249,7 +249,7 @@ pub mod labels {
     /// The namespace of the Kubernetes object that a resource comes from.
     pub const SOURCE_NAMESPACE: &str = "higuma.io/source-namespace";
     /// Set by a zone on a proxy whose Envoy is not listening yet, or whose host is on standby. A sidecar gets no traffic, and an ingress or an
-    /// egress is tried last.
+    /// egress is tried last. An operator sets it to `false` on a proxy that gets traffic without connecting.
     pub const STARTING: &str = "higuma.io/starting";
     /// Set on the Dataplane of a pod that is terminating, whose inbounds are not ready. The value is [`SERVING`] while
     /// it passes its readiness probe: as in Kubernetes, its zone then calls it if a service has no other endpoint.

@@ -290,7 +290,8 @@ async fn replicas(
     })))
 }
 
-/// Removes a proxy from the mesh, and responds once the zone's other proxies have applied that.
+/// Removes a proxy from the mesh. The response has `confirmed` once the zone's other proxies have applied that.
+/// It has `pending` if the removal is not even stored yet, as during an election.
 async fn leave(
     State(zone): State<Arc<Zone>>,
     auth: RequestAuth,
@@ -299,13 +300,19 @@ async fn leave(
     let Json(request) = request.map_err(|error| ApiError::bad_request(error.to_string()))?;
     let key = validated_key(&request.mesh, &request.name, &request.instance)?;
     let caller = authorize(&zone, &auth, &key)?;
+
+    // A successor may register the name again.
+    let stored_version = || zone.store.snapshot().get(&key).map(|stored| stored.modified_at);
+    let registration = stored_version();
     if !zone.connected.leave(&caller, &request.instance) {
         let detail = format!("this process has no open stream for {key}");
         return Err(ApiError::new(StatusCode::NOT_FOUND, "Not found", detail));
     }
     let confirmed = wait_for_proxies(&zone, &key, |stored| stored.is_none()).await;
+    let pending = registration.is_some() && stored_version() == registration;
     tracing::info!(proxy = %key, confirmed, "proxy left");
-    Ok(Json(json!({"confirmed": confirmed, "mirrored": zone.mirroring.is_active()})))
+    let mirrored = zone.mirroring.is_active();
+    Ok(Json(json!({"confirmed": confirmed, "pending": pending, "mirrored": mirrored})))
 }
 
 /// Responds once Kuma has no mirror of a leaving proxy.

@@ -101,7 +101,7 @@ async fn any_replica_serves_proxy_and_one_owns_it() {
     assert_eq!(zones[0].post("/leave", &leave).await.0, 404, "the proxy has moved");
     assert_eq!(
         zones[1].post("/leave", &leave).await,
-        (200, json!({"confirmed": true, "mirrored": false}))
+        (200, json!({"confirmed": true, "pending": false, "mirrored": false}))
     );
     assert_eq!(zones[2].dataplanes().await, ["b", "c"]);
 }

@@ -71,7 +71,7 @@ impl Tenant {
         });
         json!({
             "type": "Dataplane", "mesh": self.mesh, "name": format!("pod-{number}.evil"),
-            "labels": {"k8s.kuma.io/namespace": "evil"},
+            "labels": {"k8s.kuma.io/namespace": "evil", "higuma.io/starting": "false"},
             "networking": {"address": format!("192.0.2.{}", number + 1), "inbound": Value::from_iter(inbounds)},
         })
     }

@@ -27,7 +27,8 @@ pub(crate) struct Args {
 fn dataplane(side: u8, index: u32, version: u32) -> Value {
     let tags = json!({"kuma.io/service": format!("service-{}", index % 200), "kuma.io/protocol": "http", "version": format!("v{version}")});
     let networking = json!({"address": format!("10.{side}.{}.{}", index / 250, index % 250 + 1), "inbound": [{"port": 8000, "tags": tags}]});
-    json!({"type": "Dataplane", "mesh": "shop", "name": format!("dp-{side}-{index}"), "networking": networking})
+    let labels = json!({"higuma.io/starting": "false"});
+    json!({"type": "Dataplane", "mesh": "shop", "name": format!("dp-{side}-{index}"), "labels": labels, "networking": networking})
 }
 
 pub(crate) async fn run(args: &Args, report: &mut Report) -> Result<()> {

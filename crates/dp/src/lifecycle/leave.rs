@@ -14,7 +14,7 @@ use crate::status::Status;
 /// The control plane responds once peers have acknowledged the removal. A slow one must not block
 /// shutdown.
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a proxy without a stream tries to open one in order to leave. It covers the election of a new zone leader.
+/// How long a proxy keeps trying if it has no stream, or its zone cannot write. It covers the election of a new zone leader.
 pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest time that a leaving proxy waits for Kuma to delete its mirror. It covers the election
@@ -34,19 +34,27 @@ pub(super) struct LeaveRequest<'a> {
     pub(super) instance: &'a str,
 }
 
+/// Whether other proxies are known to have stopped calling this one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Departure {
+    Confirmed,
+    Unconfirmed,
+}
+
 /// The result of asking each replica once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
-    Left,
-    /// The zone is reachable, but only a replica with the proxy's stream can remove it.
-    NoStream,
+    /// The zone has removed the proxy.
+    Left(Departure),
+    /// The zone is reachable, but has no leader, or no replica has the proxy's stream.
+    Pending,
     Failed,
 }
 
 impl LeaveRequest<'_> {
-    /// Notifies the replica that serves the stream, falling back to the others. Returns whether one has
-    /// confirmed. Otherwise, closing Envoy's stream eventually has the same effect.
-    pub(super) async fn send(&self, control_plane: &ControlPlane, status: &Status) -> bool {
+    /// Notifies the replica that serves the stream, falling back to the others. If that fails, closing Envoy's stream
+    /// eventually has the same effect.
+    pub(super) async fn send(&self, control_plane: &ControlPlane, status: &Status) -> Departure {
         let ask = || self.try_replicas(control_plane, status);
         // The first request may use a connection that a restarted replica no longer knows.
         let ask_twice = async {
@@ -56,30 +64,33 @@ impl LeaveRequest<'_> {
             }
         };
         match timeout(LEAVE_TIMEOUT, ask_twice).await {
-            Ok(Outcome::Left) => return true,
-            Ok(Outcome::NoStream) => {}
-            Ok(Outcome::Failed) => return false,
+            Ok(Outcome::Left(departure)) => return departure,
+            Ok(Outcome::Pending) => {}
+            Ok(Outcome::Failed) => return Departure::Unconfirmed,
             Err(_) => {
                 tracing::warn!(
                     "leave request timed out after {LEAVE_TIMEOUT:?}; continuing shutdown"
                 );
-                return false;
+                return Departure::Unconfirmed;
             }
         }
 
-        tracing::info!("reconnecting to the zone in order to leave the mesh");
+        tracing::info!("the zone cannot remove this proxy yet; retrying");
         status.reconnects_to_leave.store(true, Relaxed);
         let retries = async {
-            while ask().await != Outcome::Left {
+            loop {
+                if let Outcome::Left(departure) = ask().await {
+                    return departure;
+                }
                 sleep(RETRY_DELAY).await;
             }
         };
         let result = timeout(RECONNECT_TIMEOUT, retries).await;
         status.reconnects_to_leave.store(false, Relaxed);
-        if result.is_err() {
-            tracing::warn!("failed to reconnect within {RECONNECT_TIMEOUT:?}; continuing shutdown");
-        }
-        result.is_ok()
+        result.unwrap_or_else(|_| {
+            tracing::warn!("failed to leave within {RECONNECT_TIMEOUT:?}; continuing shutdown");
+            Departure::Unconfirmed
+        })
     }
 
     /// Waits until Kuma's proxies no longer call this one. Its Envoy keeps serving them meanwhile.
@@ -116,12 +127,22 @@ impl LeaveRequest<'_> {
         for address in first.into_iter().chain(others.filter(|address| Some(*address) != first)) {
             match control_plane.post(address, "/leave", self).await {
                 Ok(response) if response.status.is_success() => {
-                    tracing::info!(control_plane = address, "left the mesh");
                     control_plane.set_mirrored(flag(&response.body, "mirrored"));
-                    return Outcome::Left;
+                    if flag(&response.body, "pending") {
+                        return Outcome::Pending;
+                    }
+
+                    tracing::info!(control_plane = address, "left the mesh");
+                    if flag(&response.body, "confirmed") {
+                        return Outcome::Left(Departure::Confirmed);
+                    }
+                    tracing::warn!(
+                        "some proxies have not confirmed that, and may still call this one"
+                    );
+                    return Outcome::Left(Departure::Unconfirmed);
                 }
                 Ok(response) if response.status == StatusCode::NOT_FOUND => {
-                    outcome = Outcome::NoStream;
+                    outcome = Outcome::Pending;
                 }
                 Ok(response) => {
                     let status = response.status.as_u16();

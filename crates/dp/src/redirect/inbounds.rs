@@ -34,7 +34,7 @@ pub(super) enum Announcement {
     Strict,
     /// Other proxies may call this one, even after it has crashed.
     Registered,
-    /// The zone has accepted the deregistration of this proxy. This does not expire.
+    /// The zone has confirmed the deregistration of this proxy. This does not expire.
     Deregistered,
 }
 

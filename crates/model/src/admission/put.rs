@@ -16,7 +16,7 @@ use crate::external::secret_audience;
 use crate::kind::Scope;
 use crate::resource::{Labels, labels};
 use crate::schema::canonical_spec;
-use crate::spec::{Dataplane, Mesh, ZoneEgress, ZoneIngress};
+use crate::spec::{Dataplane, Inbound, Mesh, ZoneEgress, ZoneIngress};
 use crate::transaction::{Check, Draft, Operation};
 use crate::violation::{Violations, path};
 use crate::{Key, Kind, KindSpec, Loopback, Resource, SniParts, Spec, sni, validate};
@@ -43,10 +43,32 @@ impl Admission<'_> {
         pending: &[&Document],
     ) -> Result<AdmittedChange, Rejection> {
         self.role.check_writable(document.kind)?;
-        let check = self.check_source(&mut document)?;
+        let mut checks = Vec::from_iter(self.check_source(&mut document)?);
+        if document.kind.is_proxy() {
+            self.set_starting_label(&mut document);
+            checks.push(self.unchanged_check(&document.key()));
+        }
+
         let mut admitted = self.admit(document, precondition, pending)?;
-        admitted.transaction.iter_mut().for_each(|write| write.checks.extend(check.clone()));
+        if let Some(transaction) = &mut admitted.transaction {
+            transaction.checks.extend(checks);
+            dedup(&mut transaction.checks);
+        }
         Ok(admitted)
+    }
+
+    /// Keeps traffic away from a proxy that an operator writes, until it connects and listens.
+    fn set_starting_label(&self, document: &mut Document) {
+        if document.labels.get(labels::STARTING).is_some_and(|value| value == "false") {
+            return;
+        }
+
+        let stored = self.snapshot.get(&document.key());
+        if stored.is_some_and(|stored| !stored.is_starting() && keeps_endpoint(document, stored)) {
+            document.labels.remove(labels::STARTING);
+        } else {
+            document.labels.insert(labels::STARTING.to_owned(), "true".to_owned());
+        }
     }
 
     /// Admits a write whose author may write its kind.
@@ -242,6 +264,23 @@ impl Admission<'_> {
             _ => Ok((spec, false)),
         }
     }
+}
+
+/// Returns whether a proxy's new document has an endpoint in common with the stored one, which may be serving calls.
+fn keeps_endpoint(document: &Document, stored: &Resource) -> bool {
+    if document.kind.is_zone_proxy() {
+        return true;
+    }
+
+    let Ok(before) = stored.decode::<Dataplane>() else { return false };
+    let spec = validate::run(document, false).spec;
+    let Ok(after) = decode::<Dataplane>(&stored.key, &spec) else { return false };
+    let is_kept = |old: &Inbound| {
+        let mut inbounds = after.networking.inbound.iter();
+        inbounds.any(|new| new.port == old.port && new.service() == old.service())
+    };
+    before.networking.address == after.networking.address
+        && before.networking.inbound.iter().any(is_kept)
 }
 
 fn decode<T: KindSpec>(key: &Key, spec: &Spec) -> Result<T, Rejection> {

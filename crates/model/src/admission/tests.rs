@@ -106,6 +106,23 @@ fn disabling_mtls_requires_confirmation() {
 }
 
 #[test]
+fn applied_proxy_is_starting_unless_it_keeps_a_serving_endpoint() {
+    let is_starting = |stored: Option<Builder<_>>, applied: Builder<crate::spec::Dataplane>| {
+        let stored = stored.map(|stored| stored.resource(Owner::zone("east"), 2));
+        let snapshot = testing::snapshot(stored.into_iter().chain([default_mesh()]));
+        let admitted = put(&snapshot, &east(), applied.label("new", "label").document()).unwrap();
+        draft(&admitted).to_resource(Owner::zone("east")).is_starting()
+    };
+
+    assert!(is_starting(None, web()));
+    assert!(is_starting(Some(web().label(labels::STARTING, "true")), web()));
+    assert!(is_starting(Some(web()), web().address("192.0.2.9")));
+    assert!(!is_starting(Some(web()), web().inbound(8081)));
+    assert!(!is_starting(Some(web()), web().label(labels::STARTING, "true")));
+    assert!(!is_starting(None, web().label(labels::STARTING, "false")));
+}
+
+#[test]
 fn identical_write_is_noop() {
     let stored = allow_all().resource(Owner::Global, 2);
     let snapshot = testing::snapshot([default_mesh(), stored]);

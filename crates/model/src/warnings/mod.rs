@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use higuma_policy::services::{ExternalService, MultiZoneService};
 
-use crate::spec::{Dataplane, Inbound, Mesh, MeshServicesMode, MtlsMode};
+use crate::spec::{Dataplane, Mesh, MeshServicesMode, MtlsMode};
 use crate::{Key, Kind, Snapshot, labels};
 
 /// Maximum number of warnings per category.
@@ -81,10 +81,6 @@ fn warnings(
     let open = services.take(MAX_LINES).filter_map(|key| open_selector_warning(after, key));
     lines.extend(open);
 
-    let proxies = written.iter().filter(|key| key.kind() == Kind::Dataplane);
-    let created = proxies.filter(|key| before.get(key).is_none()).take(MAX_LINES);
-    lines.extend(created.filter_map(|key| absent_proxy_warning(after, key)));
-
     let externals = changed.keys().filter(|key| key.kind() == Kind::ExternalService);
     let deleted = externals.filter(|key| after.get(key).is_none()).take(MAX_LINES);
     lines.extend(deleted.filter_map(|key| intercepted_server_warning(before, after, key)));
@@ -115,18 +111,6 @@ fn intercepted_server_warning(before: &Snapshot, after: &Snapshot, key: &Key) ->
         format!(
             "deleting {key} can fail one call on each connection to its server's own address; if \
              applications still call that, first set networking.disableHostDNSEntry and wait 30 s"
-        )
-    })
-}
-
-/// Warns that a new Dataplane receives traffic immediately. A registered proxy receives none until its Envoy listens.
-fn absent_proxy_warning(state: &Snapshot, key: &Key) -> Option<String> {
-    let dataplane = state.get(key)?.decode::<Dataplane>().ok()?;
-    let is_endpoint = dataplane.networking.inbound.iter().any(Inbound::is_ready);
-    is_endpoint.then(|| {
-        format!(
-            "{key} gets calls although its proxy has not connected: pass it to `higuma dp run \
-             --dataplane-file` instead, or set `health: {{ready: false}}` on its inbounds"
         )
     })
 }

@@ -63,12 +63,6 @@ fn warns_before_deleting_a_server_that_transparent_proxies_intercept() {
 }
 
 #[test]
-fn warns_that_an_applied_dataplane_gets_calls_without_a_proxy() {
-    assert!(warnings_for(&snapshot([]), proxy("web"))[0].contains("has not connected"));
-    assert!(warnings_for(&snapshot([proxy("web")]), proxy("web")).is_empty());
-}
-
-#[test]
 fn zone_does_not_silently_get_all_meshes() {
     let unlimited = crate::testing::zone("north").resource(Owner::Global, 1);
     let spec = crate::Spec::Json(r#"{"meshes":["shop"]}"#.into());

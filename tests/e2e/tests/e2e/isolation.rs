@@ -306,7 +306,9 @@ async fn service_cannot_exhaust_the_ingress() -> Result<()> {
         json!({"port": port, "servicePort": 8080, "tags": tags})
     });
     let networking = json!({"address": "192.0.2.1", "inbound": Value::from_iter(inbounds)});
-    let large = json!({"type": "Dataplane", "name": "large", "networking": networking});
+    let labels = json!({"higuma.io/starting": "false"});
+    let large =
+        json!({"type": "Dataplane", "name": "large", "labels": labels, "networking": networking});
     lab.cli_at("west", "apply --yes -f -").stdin(&large.to_string()).ok().await?;
 
     wait_finding(&lab, "the ingress omits subsets of a-large").await?;
@@ -499,7 +501,8 @@ async fn mesh_that_is_slow_to_index_holds_up_no_other() -> Result<()> {
             let inbound =
                 json!({"port": 80, "tags": {"kuma.io/service": format!("idle-{subnet}")}});
             let networking = json!({"address": address, "inbound": [inbound]});
-            json!({"type": "Dataplane", "mesh": "slow", "name": address, "networking": networking})
+            let labels = json!({"higuma.io/starting": "false"});
+json!({"type": "Dataplane", "mesh": "slow", "name": address, "labels": labels, "networking": networking})
         });
         put_all(&lab, dataplanes).await?;
     }
@@ -1196,7 +1199,8 @@ fn dataplane_at(mesh: &str, server: &Endpoint) -> String {
         json!({"kuma.io/service": "silent", "a": "x", "b": "x", "c": "x", "d": "x", "e": "x"});
     let inbound = json!({"port": server.address.port(), "servicePort": 1, "tags": tags});
     let networking = json!({"address": server.address.ip(), "inbound": [inbound]});
-    json!({"type": "Dataplane", "mesh": mesh, "name": "silent", "networking": networking})
+    let labels = json!({"higuma.io/starting": "false"});
+    json!({"type": "Dataplane", "mesh": mesh, "name": "silent", "labels": labels, "networking": networking})
         .to_string()
 }
 

@@ -98,6 +98,8 @@ impl System {
         let admitted = match principal {
             Principal::Namespace(_) => admission.put_imported(document, &[]),
             Principal::Proxy => admission.register(document),
+            // An applied proxy would get no traffic.
+            _ if document.kind.is_proxy() => admission.register(document),
             _ => admission.put(document, None),
         }?;
 

@@ -72,7 +72,8 @@ impl Mesh {
         lab.up().await?;
 
         let silent = lab.local("remote-east", port::INBOUND)?;
-        let dataplane = json!({"type": "Dataplane", "mesh": "default", "name": SILENT, "networking": {
+        let labels = json!({"higuma.io/starting": "false"});
+        let dataplane = json!({"type": "Dataplane", "mesh": "default", "name": SILENT, "labels": labels, "networking": {
             "address": silent.address.ip(),
             "inbound": [
                 {"port": port::INBOUND, "tags": {"kuma.io/service": SILENT}},

@@ -402,3 +402,23 @@ async fn uninstall_fails_if_the_zone_has_not_seen_the_proxy_leave() -> Result<()
     assert_omits(&tables.stdout, "higuma");
     lab.finish()
 }
+
+#[tokio::test]
+async fn uninstall_fails_if_a_caller_has_not_seen_the_proxy_leave() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    let topology = Topology::new()
+        .zone("solo", 1)
+        .workload("solo", Workload::new("web").transparent())
+        .workload("solo", Workload::new("api").transparent());
+    let lab = Lab::namespaces(topology).await?;
+    lab.cli("wait --timeout 100s").ok().await?;
+
+    lab.signal("web-dp", Signal::STOP)?;
+    lab.signal("api-dp", Signal::TERM)?;
+    let uninstall = lab.cli_on("api", "uninstall transparent-proxy --wait");
+    uninstall.fails(1, "the zone has not confirmed").await?;
+    lab.signal("web-dp", Signal::CONT)?;
+
+    assert_eq!(lab.wait_exit("api-dp").await?, Some(0));
+    lab.finish()
+}

@@ -256,6 +256,16 @@ async fn external_server_gets_calls_until_its_proxy_has_joined() -> Result<()> {
     lab.apply(&external.to_string()).await?;
     assert_eq!(instance(&lab, "web", "api.mesh").await?, "api");
 
+    // A Dataplane whose proxy does not run takes over nothing, however often it is applied.
+    let inbound = json!({"port": 1, "tags": tags});
+    let networking = json!({"address": lab.address("api")?, "inbound": [inbound]});
+    let applied = json!({"type": "Dataplane", "name": "applied", "networking": networking});
+    for _ in 0..2 {
+        lab.cli("apply --wait -f -").stdin(&applied.to_string()).ok().await?;
+        curl(&lab, "web", "api.mesh").args(["--fail"]).ok().await?;
+    }
+    lab.cli("delete dataplane applied --yes").ok().await?;
+
     lab.cli_on("api", &format!("{INSTALL} --standby")).ok().await?;
     let as_proxy = "--reuid 5678 --inh-caps +dac_override --ambient-caps +dac_override";
     let command = lab.exec("api", "setpriv").args(as_proxy.split(' '));

@@ -476,7 +476,9 @@ async fn direct_access_works_while_other_proxies_claim_the_address() -> Result<(
     for name in ["a-stale", "z-stale"] {
         let inbound = json!({"port": 8080, "tags": {"kuma.io/service": name}});
         let networking = json!({"address": address, "inbound": [inbound]});
-        let stale = json!({"type": "Dataplane", "name": name, "networking": networking});
+        let labels = json!({"higuma.io/starting": "false"});
+        let stale =
+            json!({"type": "Dataplane", "name": name, "labels": labels, "networking": networking});
         lab.apply(&stale.to_string()).await?;
     }
 
@@ -594,7 +596,9 @@ async fn direct_access_to_a_local_address_does_not_loop() -> Result<()> {
     }
     let inbound = json!({"port": 9999, "tags": {"kuma.io/service": "other"}});
     let networking = json!({"address": "192.0.2.2", "inbound": [inbound]});
-    let other = json!({"type": "Dataplane", "name": "other", "networking": networking});
+    let labels = json!({"higuma.io/starting": "false"});
+    let other =
+        json!({"type": "Dataplane", "name": "other", "labels": labels, "networking": networking});
     lab.apply(&other.to_string()).await?;
     let opened = eventually("the call reaches the listener", || async {
         assert_refused(&lab, "solo", "192.0.2.2:9999").await?;
