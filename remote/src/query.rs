@@ -66,7 +66,7 @@ pub(crate) async fn answer(zone: &Arc<Zone>, query: &Query) -> Reply {
         Query::Trace(_) | Query::Receive(_) | Query::ProbeGlobal | Query::Retained => {
             answer_locally(zone, query).await
         }
-        Query::Health => match zone.store.leader() {
+        Query::Health | Query::Uploaded => match zone.store.leader() {
             Some(leader) if leader != zone.store.node() => {
                 let reply = zone.store.call_peer(leader, encode(query).into()).await;
                 decode_reply(&reply.ok_or(QueryError::ZoneUnavailable)?)
@@ -187,6 +187,10 @@ async fn answer_locally(zone: &Arc<Zone>, query: &Query) -> Reply {
             let global = zone.global.get().ok_or(QueryError::Unsupported)?;
             Ok(encode(&global.can_sync(&zone.name).await))
         }
+        Query::Uploaded => {
+            let global = zone.global.get().ok_or(QueryError::Unsupported)?;
+            Ok(encode(&global.has_uploaded(zone).await))
+        }
         Query::GlobalAccess => {
             let global = zone.global.get().ok_or(QueryError::Unsupported)?;
             let access = global.access(zone).await;
@@ -286,6 +290,7 @@ async fn evaluate(zone: &Arc<Zone>, query: &Query) -> Reply {
             | Query::ZoneToken(..)
             | Query::Health
             | Query::ProbeGlobal
+            | Query::Uploaded
             | Query::GlobalAccess => {
                 return Err(QueryError::Unsupported);
             }

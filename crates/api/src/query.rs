@@ -61,6 +61,8 @@ messages! {
         Health,
         /// A `bool`: whether the replica that receives the query could sync from the global.
         ProbeGlobal,
+        /// A `bool`: whether the global has stored the earlier changes of the zone's leader. That waits up to 5 s.
+        Uploaded,
         /// The [`GlobalAccess`] of each replica, by replica ID.
         GlobalAccess,
         /// [`RetainedResources`]
@@ -349,6 +351,7 @@ impl Query {
             Self::Agent(_, AgentQuery::Admin(_))
             | Self::ZoneToken(..)
             | Self::Health
+            | Self::Uploaded
             | Self::GlobalAccess => 8,
             Self::Agent(..) | Self::ProbeGlobal => 4,
             _ => 2,

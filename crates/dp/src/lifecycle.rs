@@ -461,14 +461,18 @@ impl Proxy {
     /// Shuts down gracefully: deregisters the proxy, then drains and stops Envoy.
     async fn leave(&self, mut envoy: Envoy) -> anyhow::Result<()> {
         self.set_not_ready("leaving the mesh");
+        let has_inbounds =
+            self.document.dataplane().is_some_and(|it| !it.networking.inbound.is_empty());
+        let is_transparent_vm =
+            self.sidecar.dns_port.is_some() && !self.sidecar.kubelet.is_in_pod();
         let leave = LeaveRequest {
             mesh: &self.document.scope(),
             name: &self.document.name,
             instance: &self.instance,
+            // Only `higuma uninstall` depends on that.
+            confirm_all: is_transparent_vm && has_inbounds,
         };
         let departure = leave.send(&self.settings.control_plane, &self.agent.status).await;
-        let has_inbounds =
-            self.document.dataplane().is_some_and(|it| !it.networking.inbound.is_empty());
         if has_inbounds && self.settings.control_plane.is_mirrored() {
             leave.wait_unmirrored(&self.settings.control_plane).await;
         }

@@ -331,7 +331,7 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
         let problem = "the zone has not confirmed that a proxy of this host left the mesh. If one crashed or \
                        could not reach the zone, calls to its services can fail while `higuma inspect \
                        dataplanes` lists it: run `higuma delete dataplane NAME` at its zone. Otherwise, \
-                       `higuma wait` there names the proxies that may still call it";
+                       `higuma check` names the proxies and zones that may still call it";
         ensure!(!was_redirecting, "the rules were removed, but {problem}");
         ending.notes.push(format!("warning: no traffic was redirected, but {problem}"));
     }
@@ -341,6 +341,11 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
              reload or boot: delete the table `inet higuma` from that file",
             file.display()
         );
+    }
+
+    if args.wait && ending.has_proxy_left {
+        let note = "This zone no longer calls the proxy. For other zones, run `higuma wait` at the global.";
+        ending.notes.push(note.to_owned());
     }
 
     let output = if existed { "removed" } else { "was not installed" };

@@ -253,7 +253,12 @@ pub(crate) struct ServicePort {
     pub(crate) node_port: Option<u16>,
     /// A value of `kuma.io/protocol`.
     pub(crate) protocol: &'static str,
+    /// Whether its `appProtocol` says that the application terminates TLS.
+    pub(crate) uses_tls: bool,
 }
+
+/// The values of `appProtocol` whose connections an HTTP listener cannot accept.
+const TLS_PROTOCOLS: [&str; 5] = ["https", "tls", "grpcs", "wss", "kubernetes.io/wss"];
 
 /// The values of `kuma.io/protocol`, from the least to the most specific.
 pub(crate) const PROTOCOLS: [&str; 4] = ["tcp", "http", "http2", "grpc"];
@@ -323,13 +328,16 @@ impl Retained for Service {
         let ports = items(&spec["ports"]).iter().filter(is_tcp).filter_map(|entry| {
             let number = port(&entry["port"])?;
             let annotated = annotations.get(&format!("{number}.service.kuma.io/protocol"));
-            let declared = protocol(text(&entry["appProtocol"])).or_else(|| protocol(annotated?));
+            let app_protocol = text(&entry["appProtocol"]);
+            let declared = protocol(app_protocol).or_else(|| protocol(annotated?));
+            let is_tls = TLS_PROTOCOLS.iter().any(|name| name.eq_ignore_ascii_case(app_protocol));
             Some(ServicePort {
                 name: text(&entry["name"]).to_owned(),
                 port: number,
                 target: entry["targetPort"].clone(),
                 node_port: port(&entry["nodePort"]),
                 protocol: declared.unwrap_or("tcp"),
+                uses_tls: is_tls && declared.is_none(),
             })
         });
         let external = &data["status"]["loadBalancer"]["ingress"][0];

@@ -16,8 +16,8 @@ pub(crate) const DEMOTE_AFTER: Duration = Duration::from_secs(10);
 /// change is reported as delivered everywhere.
 const REMOVE_AFTER: Duration = Duration::from_secs(300);
 
-/// Interval between checks of whether a rejected proxy still tries to connect.
-const REJECTED_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between checks of whether a proxy that is due for removal still runs.
+const RUNNING_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Planner<'_> {
     /// Handles a proxy without a stream to this replica. Unless another replica holds it, the proxy
@@ -74,16 +74,21 @@ impl Planner<'_> {
         self.close_insight(key, is_settled);
     }
 
-    /// Deletes a silent proxy, unless it is a sidecar that is silent only because its credential is rejected.
+    /// Deletes a silent proxy, unless its pod is ready, or it is a sidecar that is silent only because its credential is rejected.
     fn remove_unless_running(&mut self, key: &Key) {
-        if key.kind() != Kind::Dataplane || !self.context.rejected.contains(key) {
+        let Some(stored) = self.snapshot.get(key) else { return };
+        let is_rejected = key.kind() == Kind::Dataplane && self.context.rejected.contains(key);
+        if is_rejected {
+            self.plan.mark_not_ready(stored);
+        } else if !self.has_mesh(key) || !(self.context.has_ready_pod)(stored) {
             return self.delete(key);
         }
+        self.replan_at(key, self.context.now + RUNNING_INTERVAL);
+    }
 
-        if let Some(stored) = self.snapshot.get(key) {
-            self.plan.mark_not_ready(stored);
-        }
-        self.replan_at(key, self.context.now + REJECTED_INTERVAL);
+    fn has_mesh(&self, proxy: &Key) -> bool {
+        let mesh = proxy.owning_mesh().map(Key::mesh_resource);
+        mesh.is_none_or(|mesh| self.snapshot.get(&mesh).is_some())
     }
 
     /// Labels a proxy as silent. Registering it again removes the label.

@@ -59,6 +59,13 @@ impl GlobalSync {
         download.and(upload)
     }
 
+    /// Waits briefly for the global to store the zone's earlier changes. Only the leader can confirm that.
+    pub(crate) async fn has_uploaded(&self, zone: &Zone) -> bool {
+        let version = zone.store.snapshot().version();
+        let Some(client) = self.sync_state.borrow().clone() else { return false };
+        confirm_upload(&client, version, Instant::now() + SYNC_TIMEOUT).await.is_ok()
+    }
+
     /// Waits for `zone` to receive the global's latest version.
     async fn confirm_download(
         &self,

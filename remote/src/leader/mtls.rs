@@ -135,10 +135,13 @@ impl Rollouts {
     /// Returns whether the previous step was acknowledged long enough ago.
     fn can_advance(&self, mesh: &Arc<str>, view: &View, step: &MtlsProgress, now: Instant) -> bool {
         let Some(Step { confirmed_at, .. }) = self.0.get(mesh) else { return true };
-        let is_stricter = view
-            .world
-            .mtls(mesh)
-            .is_some_and(|it| step.is_stricter_than(it) || step.adds_identity_to(it));
+        let current = view.world.mtls(mesh);
+        if current.is_some_and(|current| step.only_adds_plaintext_to(current)) {
+            return true;
+        }
+
+        let is_stricter =
+            current.is_some_and(|it| step.is_stricter_than(it) || step.adds_identity_to(it));
         let delay = if is_stricter { DRAIN_DELAY } else { SETTLE_DELAY };
         confirmed_at.is_some_and(|confirmed_at| now - confirmed_at >= delay)
     }

@@ -163,6 +163,11 @@ impl Delivery {
         self.report.mesh_versions = reported.0;
     }
 
+    /// Returns whether a sidecar of the mesh, an ingress or an egress may be running without getting changes.
+    pub(crate) fn has_silent_proxy(&self, mesh: &str) -> bool {
+        self.silent.iter().any(|key| key.mesh() == mesh || key.kind().is_zone_proxy())
+    }
+
     /// Returns whether every registered proxy of a mesh has confirmed a version of the zone's
     /// store.
     pub(crate) fn is_confirmed(&self, mesh: &str, local_version: u64) -> bool {

@@ -7,10 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_api::enforcement::LIMITS_CONNECTIONS_KEY;
+use higuma_api::query::{Query, parse};
 use higuma_api::rejection::NOT_REGISTERED;
 use higuma_model::labels::GRACE_SECONDS;
 use higuma_model::spec::SERVICE_TAG;
-use higuma_model::{Document, Key, MAX_RESOURCE_BYTES, Rejection, Resource, UniqueKeys, Violation};
+use higuma_model::{
+    Document, Key, Kind, MAX_RESOURCE_BYTES, Rejection, Resource, UniqueKeys, Violation,
+};
 use higuma_rest::{Action, ApiError};
 use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::{DefaultBodyLimit, Extension, FromRequest as _, Request, State};
@@ -22,7 +25,10 @@ use higuma_serve::{Json, JsonRejection};
 use higuma_xds::{BootstrapRequest, ProxyKind, bootstrap};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
+use crate::progress::Delivery;
+use crate::query;
 use crate::replica::authn::{AuthnError, Principal, RequestAuth};
 use crate::replica::connected::{RegisterError, check_instance};
 use crate::replica::degraded;
@@ -47,6 +53,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Maximum time a leaving proxy waits for other proxies to stop routing to it.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(4500);
+/// Interval between a leaving proxy's checks of the callers that are not connected.
+const CALLER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The response to a bootstrap request without an `instance`, which is what `kuma-dp` sends.
 const KUMA_DP: &str = "missing field `instance`. This is a Higuma control plane, which kuma-dp cannot \
@@ -256,10 +264,14 @@ fn host_and_port(address: &str) -> Result<(String, u16), ApiError> {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct LeaveRequest {
     mesh: String,
     name: String,
     instance: String,
+    /// Whether `confirmed` must also cover the callers that are not connected to this zone.
+    #[serde(default)]
+    confirm_all: bool,
 }
 
 #[derive(Deserialize)]
@@ -308,7 +320,14 @@ async fn leave(
         let detail = format!("this process has no open stream for {key}");
         return Err(ApiError::new(StatusCode::NOT_FOUND, "Not found", detail));
     }
-    let confirmed = wait_for_proxies(&zone, &key, |stored| stored.is_none()).await;
+
+    let deadline = Instant::now() + LEAVE_TIMEOUT;
+    let mut confirmed = wait_for_proxies(&zone, &key, |stored| stored.is_none()).await;
+    if confirmed && request.confirm_all {
+        let reachable = wait_for_other_callers(&zone, key.mesh());
+        confirmed = tokio::time::timeout_at(deadline, reachable).await.is_ok();
+    }
+
     let pending = registration.is_some() && stored_version() == registration;
     tracing::info!(proxy = %key, confirmed, "proxy left");
     let mirrored = zone.mirroring.is_active();
@@ -365,6 +384,27 @@ async fn wait_for_proxies(
         }
     };
     tokio::time::timeout(LEAVE_TIMEOUT, applied).await.is_ok()
+}
+
+/// Waits until no proxy of the zone is silent, and the global can pass the zone's changes on to other zones.
+async fn wait_for_other_callers(zone: &Arc<Zone>, mesh: &str) {
+    let mut attempts = tokio::time::interval(CALLER_POLL_INTERVAL);
+    loop {
+        attempts.tick().await;
+        if Delivery::from_zone(zone).has_silent_proxy(mesh) {
+            continue;
+        }
+
+        let snapshot = zone.store.snapshot();
+        let mut ingresses = snapshot.of_kind(Kind::ZoneIngress);
+        let has_ingress = ingresses.any(|ingress| ingress.owner == zone.role.owner());
+        if !has_ingress || zone.global.get().is_none() {
+            return;
+        }
+        if parse(query::answer(zone, &Query::Uploaded).await) == Ok(true) {
+            return;
+        }
+    }
 }
 
 /// Builds a proxy's key. Lengths are limited because the values are kept in memory.

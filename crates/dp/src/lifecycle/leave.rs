@@ -26,12 +26,15 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The body of `POST /leave`.
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct LeaveRequest<'a> {
     /// See [`ProxyDocument::scope`](crate::ProxyDocument::scope).
     pub(super) mesh: &'a str,
     pub(super) name: &'a str,
     /// The ID from the bootstrap request, so that a successor with the same name is unaffected.
     pub(super) instance: &'a str,
+    /// Whether the departure is confirmed only if disconnected proxies and other zones can learn of it too.
+    pub(super) confirm_all: bool,
 }
 
 /// Whether other proxies are known to have stopped calling this one.

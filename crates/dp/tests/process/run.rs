@@ -247,7 +247,7 @@ async fn waits_for_mesh_serves_and_leaves_gracefully() {
     let bootstraps = run.fake.bootstraps.borrow().clone();
     let request = bootstraps.last().expect("a request");
     assert_eq!(request["dataplane"]["networking"]["inbound"][0]["port"], 8080);
-    let want = json!({"mesh": "default", "name": "web-1", "instance": request["instance"]});
+    let want = json!({"mesh": "default", "name": "web-1", "instance": request["instance"], "confirmAll": false});
     assert_eq!(leaves, [want]);
     let (status, stderr) = run.wait_for_exit(Some(envoy)).await;
     assert!(status.success(), "{stderr}");

@@ -63,6 +63,20 @@ fn services_of_one_port_share_the_most_specific_protocol() {
 }
 
 #[test]
+fn port_is_tcp_if_one_of_its_services_declares_tls() {
+    let mut secure = service();
+    secure["metadata"]["name"] = "secure".into();
+    secure["spec"]["ports"][0]["appProtocol"] = "HTTPS".into();
+    let cluster = Cluster { services: table(&[service(), secure]), ..cluster() };
+
+    let proxy = cluster.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged).unwrap();
+    let inbounds = &proxy.document.spec["networking"]["inbound"];
+    assert_eq!(inbounds[0]["tags"]["kuma.io/protocol"], "tcp");
+    assert_eq!(inbounds[1]["tags"]["kuma.io/protocol"], "tcp");
+    assert!(proxy.problems[0].starts_with("HTTP policies do not apply to api_shop_svc_80"));
+}
+
+#[test]
 fn service_takes_another_name_only_if_its_namespace_allows_it() {
     let mut service = service();
     service["metadata"]["annotations"] = json!({"higuma.io/service": "billing"});

@@ -130,6 +130,11 @@ impl MtlsProgress {
         previous.takes_tls && !self.identities.is_subset(&previous.identities)
     }
 
+    /// Returns whether this step differs from `previous` only in accepting plaintext, which depends on no earlier step.
+    pub fn only_adds_plaintext_to(&self, previous: &Self) -> bool {
+        *self == Self { takes_plain: true, ..previous.clone() }
+    }
+
     /// Returns whether this step rejects any traffic that `previous` accepted.
     pub fn is_stricter_than(&self, previous: &Self) -> bool {
         previous.takes_plain && !self.takes_plain
@@ -159,6 +164,17 @@ mod tests {
         let backends: Vec<_> = backends.collect();
         let mesh = serde_json::json!({"mtls": {"enabledBackend": enabled, "backends": backends}});
         MtlsProgress::target(&serde_json::from_value(mesh).unwrap(), &Identities::default())
+    }
+
+    #[test]
+    fn rollback_to_permissive_only_adds_plaintext() {
+        let strict = mesh("STRICT", "ca-1", &["ca-1"]);
+        let permissive = mesh("PERMISSIVE", "ca-1", &["ca-1"]);
+
+        assert!(permissive.only_adds_plaintext_to(&strict));
+        assert!(!strict.only_adds_plaintext_to(&permissive));
+        assert!(!mesh("PERMISSIVE", "ca-2", &["ca-1", "ca-2"]).only_adds_plaintext_to(&strict));
+        assert!(!mesh("STRICT", "", &["ca-1"]).only_adds_plaintext_to(&strict));
     }
 
     #[test]

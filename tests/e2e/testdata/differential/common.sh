@@ -104,7 +104,9 @@ serve_applications() {
         --skip-grant-tables --skip-name-resolve --skip-innodb --default-storage-engine MyISAM &
     etcd --data-dir /run/etcd --listen-client-urls http://0.0.0.0:2379,http://0.0.0.0:2381 \
         --advertise-client-urls http://etcd:2379 &
-    socat "OPENSSL-LISTEN:8443,fork,verify=0,cert=$WORK/server.crt,key=$WORK/server.key" TCP:127.0.0.1:8080 &
+    for port in 8443 8444; do
+        socat "OPENSSL-LISTEN:$port,fork,verify=0,cert=$WORK/server.crt,key=$WORK/server.key" TCP:127.0.0.1:8080 &
+    done
     serve_postgres
 }
 
@@ -112,7 +114,7 @@ wait_for_applications() {
     await is_listening 53 6379 7000 7002 8080 8090
     has_all_rows || return 0
 
-    await is_listening 3306 7003 7004 7005 7006 7007 7010 8443
+    await is_listening 3306 7003 7004 7005 7006 7007 7010 8443 8444
     await etcdctl put first 1
     await psql -h 127.0.0.1 -c ''
 }

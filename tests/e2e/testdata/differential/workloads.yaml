@@ -47,6 +47,11 @@
   call: http --cacert $WORK/server.crt --connect-to ::tls.$DOMAIN:8443 https://server
   expect: hello
 
+- name: https-on-port-shared-with-http
+  only: kubernetes
+  call: http --cacert $WORK/server.crt --connect-to ::dual.$DOMAIN:443 https://server
+  expect: hello
+
 - name: websocket
   sample: true
   call: |
@@ -475,6 +480,22 @@
     remedy: Declare the port's protocol as `tcp`.
     remedied: upload raw.$DOMAIN 8081
 
+- name: tls-on-http-port
+  pace: once
+  setup: |
+    call_tls() { # host, port
+        http --cacert $WORK/server.crt --connect-to ::$1:$2 https://server
+    }
+  call: or_failed call_tls tls-as-http.$DOMAIN 8444
+  expect: hello
+  difference:
+    description: >-
+      A port that is declared as `http`, `http2` or `grpc` accepts no TLS of the application's own, which would evade the port's HTTP policies.
+      Callers with sidecars keep that protocol for an hour after a Kubernetes Service has left the mesh.
+    output: failed
+    remedy: Declare the port's protocol as `tcp`, or as `tls` in an `appProtocol`.
+    remedied: call_tls tls.$DOMAIN 8443
+
 - name: server-ends-stream-first
   pace: once
   setup: |
@@ -601,7 +622,7 @@
   expect: '10'
   difference:
     description: >-
-      The application sees the clients of an inbound as `127.0.0.6`, at all addresses of a socket that is not bound to one. So a rule that trusts 127.0.0.0/8 admits them all, and a limit for
+      The application sees the clients of an inbound as `127.0.0.6`. So a rule that trusts 127.0.0.0/8 admits them all, and a limit for
       each client applies to all together, and to a pod's probes.
     output: '127'
     remedy: >-

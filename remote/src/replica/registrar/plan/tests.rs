@@ -19,6 +19,7 @@ struct Fixture {
     state: PlannerState,
     start: Instant,
     rejected: BTreeSet<Key>,
+    ready_pods: BTreeSet<Key>,
     cluster_version: ClusterVersion,
 }
 
@@ -31,6 +32,7 @@ impl Fixture {
             state: PlannerState::default(),
             start: Instant::now(),
             rejected: BTreeSet::new(),
+            ready_pods: BTreeSet::new(),
             cluster_version: ClusterVersion::FIRST,
         }
     }
@@ -57,6 +59,7 @@ impl Fixture {
     }
 
     fn step_with(&mut self, view: &View, seconds: u64, instance: &str) -> Plan {
+        let ready_pods = self.ready_pods.clone();
         let context = PlanContext {
             now: self.start + Duration::from_secs(seconds),
             settled_at: self.start + GRACE,
@@ -64,6 +67,7 @@ impl Fixture {
             instance,
             quotas: Quotas::DEFAULT,
             rejected: self.rejected.clone(),
+            has_ready_pod: Box::new(move |proxy| ready_pods.contains(&proxy.key)),
             is_leader: true,
             replicas: None,
         };
@@ -112,6 +116,24 @@ impl Fixture {
         let insight = self.resources.iter().find(|resource| resource.key == key)?;
         Some(insight.decode::<DataplaneInsight>().unwrap().is_online())
     }
+}
+
+#[test]
+fn silent_proxy_stays_while_its_pod_is_ready() {
+    let mut fixture = Fixture::new();
+    let key = fixture.connect(1);
+    fixture.ready_pods.insert(key.clone());
+    fixture.step(100, "cp");
+    fixture.connected.remove(&key);
+
+    for seconds in [101, 200, 1000, 2000] {
+        fixture.step(seconds, "cp");
+    }
+    assert_eq!(fixture.silent(&key), Some(true));
+
+    fixture.ready_pods.clear();
+    fixture.step(2010, "cp");
+    assert_eq!(fixture.silent(&key), None);
 }
 
 #[test]

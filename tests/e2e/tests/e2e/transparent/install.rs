@@ -422,3 +422,34 @@ async fn uninstall_fails_if_a_caller_has_not_seen_the_proxy_leave() -> Result<()
     assert_eq!(lab.wait_exit("api-dp").await?, Some(0));
     lab.finish()
 }
+
+#[tokio::test]
+async fn uninstall_fails_if_a_caller_cannot_learn_that_the_proxy_left() -> Result<()> {
+    const UNINSTALL: &str = "uninstall transparent-proxy --wait";
+
+    require!(Namespaces, Binary("nft"));
+    let mut topology = Topology::new().globals(1).zone("east", 1).ingress("east");
+    for name in ["first", "second", "third", "web"] {
+        topology = topology.workload("east", Workload::new(name).transparent());
+    }
+    let lab = Lab::namespaces(topology).await?;
+    lab.cli("wait --timeout 100s").ok().await?;
+
+    lab.signal("first-dp", Signal::TERM)?;
+    lab.cli_on("first", UNINSTALL).ok().await?.assert_stderr("For other zones");
+
+    lab.kill("global-1").await?;
+    lab.signal("second-dp", Signal::TERM)?;
+    lab.cli_on("second", UNINSTALL).fails(1, "the zone has not confirmed").await?;
+    lab.start("global-1").await?;
+    lab.cli("wait --timeout 100s").ok().await?;
+
+    lab.kill("web-dp").await?;
+    lab.signal("third-dp", Signal::TERM)?;
+    lab.cli_on("third", UNINSTALL).fails(1, "the zone has not confirmed").await?;
+
+    for proxy in ["first-dp", "second-dp", "third-dp"] {
+        assert_eq!(lab.wait_exit(proxy).await?, Some(0));
+    }
+    lab.finish()
+}
