@@ -326,13 +326,12 @@ impl Cluster {
         pods.map(|(namespace, name)| format!("{name}.{namespace}")).collect()
     }
 
-    /// Returns whether a stored proxy belongs to a pod that is ready, and so is known to run.
-    pub fn has_ready_pod(&self, proxy: &Resource) -> bool {
+    /// Returns whether a stored proxy belongs to a pod that still runs, as far as Kubernetes knows.
+    pub fn has_running_pod(&self, proxy: &Resource) -> bool {
         let Some((name, namespace)) = proxy.key.name().rsplit_once('.') else { return false };
         let Some(pod) = self.proxy_pod(namespace, name) else { return false };
         proxy.labels.get(POD_UID_LABEL) == Some(&pod.uid)
             && keys(proxy.key.name(), pod).contains(&proxy.key)
-            && pod.is_ready
             && !pod.is_terminating
     }
 
@@ -524,23 +523,24 @@ impl Builder<'_> {
                 state: PortState::NotReady,
             };
             exposed.extend(exposed.is_empty().then_some(unused));
-            self.use_tcp_for_tls_ports(&mut exposed);
+            self.use_tcp_for_opaque_ports(&mut exposed);
             networking["inbound"] = exposed.iter().map(|own| self.inbound(own, &exposed)).collect();
         }
         networking["transparentProxying"] = self.transparent_proxying();
         networking
     }
 
-    /// The Services of one port share a listener. If one of them carries TLS, that cannot be an HTTP listener.
-    fn use_tcp_for_tls_ports(&mut self, exposed: &mut [Exposed]) {
-        let with_tls = exposed.iter().filter(|own| self.uses_tls(own));
-        let tls_ports = BTreeSet::from_iter(with_tls.map(|own| own.port));
+    /// The Services of one port share a listener. If one of them is opaque, that cannot be an HTTP listener.
+    fn use_tcp_for_opaque_ports(&mut self, exposed: &mut [Exposed]) {
+        let opaque = exposed.iter().filter(|own| self.is_opaque(own));
+        let opaque_ports = BTreeSet::from_iter(opaque.map(|own| own.port));
 
         for own in exposed {
-            if own.protocol != "tcp" && tls_ports.contains(&own.port) {
+            if own.protocol != "tcp" && opaque_ports.contains(&own.port) {
                 let service = own.tags.get(SERVICE_TAG).map_or("", String::as_str);
                 self.problems.push(format!(
-                    "HTTP policies do not apply to {service}, because another Service port declares TLS for port {}",
+                    "HTTP policies do not apply to {service}, because another Service port leads to port {} and is not HTTP: \
+                     if it is, give it the same appProtocol",
                     own.port
                 ));
                 own.protocol = "tcp";
@@ -548,13 +548,13 @@ impl Builder<'_> {
         }
     }
 
-    fn uses_tls(&self, own: &Exposed) -> bool {
+    fn is_opaque(&self, own: &Exposed) -> bool {
         let Some(name) = own.tags.get(SERVICE_NAME_TAG) else { return false };
         let Some(service) = self.cluster.services.get(&self.identity.namespace, name) else {
             return false;
         };
         let number = own.tags.get(SERVICE_PORT_TAG).and_then(|number| number.parse().ok());
-        service.ports.iter().any(|port| port.uses_tls && Some(port.port) == number)
+        service.ports.iter().any(|port| port.is_opaque && Some(port.port) == number)
     }
 
     fn inbound(&self, own: &Exposed, all: &[Exposed]) -> Value {

@@ -253,12 +253,9 @@ pub(crate) struct ServicePort {
     pub(crate) node_port: Option<u16>,
     /// A value of `kuma.io/protocol`.
     pub(crate) protocol: &'static str,
-    /// Whether its `appProtocol` says that the application terminates TLS.
-    pub(crate) uses_tls: bool,
+    /// Whether an HTTP listener would fail its calls, because it declares another protocol or seems to carry TLS.
+    pub(crate) is_opaque: bool,
 }
-
-/// The values of `appProtocol` whose connections an HTTP listener cannot accept.
-const TLS_PROTOCOLS: [&str; 5] = ["https", "tls", "grpcs", "wss", "kubernetes.io/wss"];
 
 /// The values of `kuma.io/protocol`, from the least to the most specific.
 pub(crate) const PROTOCOLS: [&str; 4] = ["tcp", "http", "http2", "grpc"];
@@ -269,6 +266,11 @@ pub(crate) fn protocol(name: &str) -> Option<&'static str> {
         "kubernetes.io/ws" => Some("http"),
         name => PROTOCOLS.into_iter().find(|known| *known == name),
     }
+}
+
+/// Returns whether a port's name or number is one that is usual for TLS.
+fn suggests_tls(name: &str, number: u16) -> bool {
+    matches!(number, 443 | 8443) || name.split('-').any(|word| matches!(word, "https" | "tls"))
 }
 
 /// Returns the fields and annotations of a Service that affect routing in Kubernetes, but not in the mesh.
@@ -328,16 +330,19 @@ impl Retained for Service {
         let ports = items(&spec["ports"]).iter().filter(is_tcp).filter_map(|entry| {
             let number = port(&entry["port"])?;
             let annotated = annotations.get(&format!("{number}.service.kuma.io/protocol"));
+            let annotated = annotated.map_or("", String::as_str);
             let app_protocol = text(&entry["appProtocol"]);
-            let declared = protocol(app_protocol).or_else(|| protocol(annotated?));
-            let is_tls = TLS_PROTOCOLS.iter().any(|name| name.eq_ignore_ascii_case(app_protocol));
+            let declared = protocol(app_protocol).or_else(|| protocol(annotated)).unwrap_or("tcp");
+
+            let name = text(&entry["name"]);
+            let is_declared = !app_protocol.is_empty() || !annotated.is_empty();
             Some(ServicePort {
-                name: text(&entry["name"]).to_owned(),
+                name: name.to_owned(),
                 port: number,
                 target: entry["targetPort"].clone(),
                 node_port: port(&entry["nodePort"]),
-                protocol: declared.unwrap_or("tcp"),
-                uses_tls: is_tls && declared.is_none(),
+                protocol: declared,
+                is_opaque: declared == "tcp" && (is_declared || suggests_tls(name, number)),
             })
         });
         let external = &data["status"]["loadBalancer"]["ingress"][0];

@@ -63,6 +63,33 @@ impl<'a> Endpoint<'a> {
     }
 }
 
+/// The inbounds that have one service tag.
+#[derive(Default)]
+struct Inbounds {
+    /// The meshes that have admitted their pods.
+    meshes: BTreeSet<String>,
+    has_tcp: bool,
+}
+
+/// Returns the protocol of a port's unmeshed endpoints. If its proxies use TCP, that outlasts them, because another
+/// protocol would replace the callers' listeners.
+fn unmeshed_protocol(
+    port: &ServicePort,
+    inbounds: Option<&Inbounds>,
+    stored: Option<&UnmeshedEndpoints>,
+) -> &'static str {
+    let is_tcp = match inbounds {
+        Some(inbounds) => inbounds.has_tcp,
+        None => stored.is_some_and(|stored| !stored.meshes.is_empty() && stored.protocol == "tcp"),
+    };
+    if is_tcp { "tcp" } else { port.protocol }
+}
+
+/// Returns the stored endpoints of a Service's port.
+fn stored_endpoints<'a>(stored: &'a ClusterService, tag: &str) -> Option<&'a UnmeshedEndpoints> {
+    stored.ports.iter().find(|port| port.service == tag)?.unmeshed.as_ref()
+}
+
 /// A Service and its ClusterService.
 pub(crate) struct DerivedService<'a> {
     pub(crate) name: &'a Arc<str>,
@@ -95,7 +122,7 @@ impl<'a> NamespaceView<'a> {
 
     /// Returns the Services that have TCP ports or are ignored.
     pub(crate) fn services(&self) -> Vec<DerivedService<'a>> {
-        let meshes_by_tag = LazyCell::new(|| self.meshes_by_tag());
+        let inbounds_by_tag = LazyCell::new(|| self.inbounds_by_tag());
         let mut services = Vec::new();
         let mut mixed_ports = 0;
 
@@ -108,10 +135,12 @@ impl<'a> NamespaceView<'a> {
                 let (tag, _) = self.cluster.service_tag((self.namespace, name), service, port.port);
                 let meshes = if endpoints.iter().any(|endpoint| endpoint.target(port).is_some()) {
                     let mut meshes = self.recent_meshes(name, &stored, &tag);
-                    meshes.extend(meshes_by_tag.get(&tag).into_iter().flatten().cloned());
+                    if let Some(inbounds) = inbounds_by_tag.get(&tag) {
+                        meshes.extend(inbounds.meshes.iter().cloned());
+                    }
                     mixed_ports += usize::from(!meshes.is_empty());
                     Some(meshes)
-                } else if self.has_no_endpoints(name) && !meshes_by_tag.contains_key(&tag) {
+                } else if self.has_no_endpoints(name) && !inbounds_by_tag.contains_key(&tag) {
                     // Scaling to zero must not make the Service leave the mesh early.
                     let meshes = self.recent_meshes(name, &stored, &tag);
                     (!meshes.is_empty()).then_some(meshes)
@@ -119,10 +148,11 @@ impl<'a> NamespaceView<'a> {
                     self.meshes_after_move(name, &tag)
                 };
 
-                let unmeshed = meshes.map(|meshes| UnmeshedEndpoints {
-                    meshes,
-                    protocol: port.protocol.to_owned(),
-                    groups: Vec::new(),
+                let unmeshed = meshes.map(|meshes| {
+                    let inbounds = inbounds_by_tag.get(&tag);
+                    let protocol =
+                        unmeshed_protocol(port, inbounds, stored_endpoints(&stored, &tag));
+                    UnmeshedEndpoints { meshes, protocol: protocol.to_owned(), groups: Vec::new() }
                 });
                 ports.push(ClusterServicePort { port: port.port, service: tag, unmeshed });
             }
@@ -141,7 +171,7 @@ impl<'a> NamespaceView<'a> {
 
         let limit = MAX_ENDPOINTS.div_ceil(mixed_ports.max(1));
         for service in &mut services {
-            self.add_groups(service, limit, |tag| meshes_by_tag.contains_key(tag));
+            self.add_groups(service, limit, |tag| inbounds_by_tag.contains_key(tag));
             if service.endpoints.is_empty() && self.awaits_inbounds(service.name, service.service) {
                 self.keep_stored_endpoints(service);
                 if self.was_ignored(service.name) {
@@ -272,27 +302,27 @@ impl<'a> NamespaceView<'a> {
         self.snapshot.get(&key).is_some()
     }
 
-    /// Returns the meshes that have admitted a pod of the namespace, by the service tags of their inbounds.
-    fn meshes_by_tag(&self) -> BTreeMap<String, BTreeSet<String>> {
-        let mut meshes = BTreeMap::<String, BTreeSet<String>>::new();
+    /// Returns the stored inbounds of the namespace's pods, by their service tags.
+    fn inbounds_by_tag(&self) -> BTreeMap<String, Inbounds> {
+        let mut by_tag = BTreeMap::<String, Inbounds>::new();
         for (name, pod) in self.cluster.pods.find(self.namespace, String::new()) {
             let key = Key::new(Kind::Dataplane, pod.mesh(), &format!("{name}.{}", self.namespace));
             let Some(stored) = self.snapshot.get(&key) else { continue };
             let Ok(dataplane) = stored.decode::<Dataplane>() else { continue };
 
             for inbound in &dataplane.networking.inbound {
-                let of_tag = meshes.entry(inbound.service().to_owned()).or_default();
-                of_tag.insert(pod.mesh().to_owned());
+                let of_tag = by_tag.entry(inbound.service().to_owned()).or_default();
+                of_tag.meshes.insert(pod.mesh().to_owned());
+                of_tag.has_tcp |= !inbound.protocol().is_http();
             }
         }
-        meshes
+        by_tag
     }
 
     /// Returns the meshes that already use a port's unmeshed endpoints, and in which it still has a name. Removing
     /// their listeners would close the connections to those endpoints.
     fn recent_meshes(&self, name: &str, stored: &ClusterService, tag: &str) -> BTreeSet<String> {
-        let port = stored.ports.iter().find(|port| port.service == tag);
-        let Some(unmeshed) = port.and_then(|port| port.unmeshed.as_ref()) else {
+        let Some(unmeshed) = stored_endpoints(stored, tag) else {
             return BTreeSet::new();
         };
 

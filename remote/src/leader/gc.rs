@@ -74,13 +74,13 @@ impl Planner<'_> {
         self.close_insight(key, is_settled);
     }
 
-    /// Deletes a silent proxy, unless its pod is ready, or it is a sidecar that is silent only because its credential is rejected.
+    /// Deletes a silent proxy, unless its pod runs, or it is a sidecar that is silent only because its credential is rejected.
     fn remove_unless_running(&mut self, key: &Key) {
         let Some(stored) = self.snapshot.get(key) else { return };
         let is_rejected = key.kind() == Kind::Dataplane && self.context.rejected.contains(key);
         if is_rejected {
             self.plan.mark_not_ready(stored);
-        } else if !self.has_mesh(key) || !(self.context.has_ready_pod)(stored) {
+        } else if !self.has_mesh(key) || !(self.context.has_running_pod)(stored) {
             return self.delete(key);
         }
         self.replan_at(key, self.context.now + RUNNING_INTERVAL);

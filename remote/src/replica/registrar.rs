@@ -149,9 +149,9 @@ impl LeadershipWatch {
             instance: &zone.instance,
             quotas: &zone.quotas,
             rejected: expiries::rejected_but_serving(zone),
-            has_ready_pod: Box::new(|proxy| {
+            has_running_pod: Box::new(|proxy| {
                 let watcher = zone.kubernetes.as_ref();
-                watcher.is_some_and(|watcher| watcher.cluster().borrow().has_ready_pod(proxy))
+                watcher.is_some_and(|watcher| watcher.cluster().borrow().has_running_pod(proxy))
             }),
             is_leader: leader_since.is_some(),
             replicas: zone.replicas.as_ref().map(Replicas::view),

@@ -1,5 +1,5 @@
 //! Tells the rules which connections must reach the proxy, even if the host forwards their port or does not track it.
-//! While the proxy accepts plaintext, those to other ports and addresses bypass it.
+//! While the proxy accepts plaintext, those to other ports bypass it.
 //!
 //! The agent has no privileges to change rules. It changes their sets by sending tiny datagrams, which they drop.
 //! The elements expire unless it repeats that. Without them, the rules send every connection to the proxy.

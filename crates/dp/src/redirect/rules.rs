@@ -36,7 +36,6 @@ table inet higuma {
   set inbounds6 { type ipv6_addr . inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
   set ports { type inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
   set permissive { type pkt_type; flags dynamic, timeout; timeout 90s; size 8; }
-  set strict { type pkt_type; flags dynamic; size 8; }
   set registered { type inet_service; flags dynamic, timeout; timeout 6m; size 65535; }
   set deregistered { type pkt_type; flags dynamic; size 8; }
 }
@@ -50,8 +49,8 @@ const PASSED_THROUGH: [&str; 2] = [
     "meta pkttype @permissive ip daddr . tcp dport != @inbounds4 return",
     "meta pkttype @permissive ip6 daddr . tcp dport != @inbounds6 return",
 ];
-/// The connection tracking label of a connection that has bypassed the proxy, although an inbound has its port.
-const BYPASSED_LABEL: u8 = 127;
+/// A rule that skips the connections to a port that no inbound has at any address.
+const OTHER_PORT: &str = "tcp dport != @ports return";
 const TO_INBOUND: [&str; 2] =
     ["ip daddr . tcp dport @inbounds4", "ip6 daddr . tcp dport @inbounds6"];
 const FROM_INBOUND: [&str; 2] =
@@ -151,8 +150,8 @@ pub(super) fn stop_redirecting() -> String {
     let mut script = String::new();
     for name in [
         "inbound",
+        "inbound_last",
         "inbound_guard",
-        "bypassed",
         "outbound",
         "outbound_last",
         "outbound_guard",
@@ -179,7 +178,11 @@ impl Rules {
         let track_output = [TO_INBOUND.map(track), FROM_INBOUND.map(track)].concat();
         let chains = [
             Chain::new("inbound", "nat hook prerouting priority -110", self.inbound_chain()),
-            Chain::new("bypassed", "filter hook input priority 1010", Vec::new()),
+            Chain::new(
+                "inbound_last",
+                "nat hook prerouting priority 1000",
+                self.inbound_last_chain(),
+            ),
             Chain::new(
                 "inbound_guard",
                 "filter hook prerouting priority -190",
@@ -260,7 +263,7 @@ impl Rules {
     /// Returns the additions to [`script`](Self::script) that not every kernel supports. Each can fail on its own.
     pub(super) fn optional_scripts(&self, timeouts: &[TrackingTimeout]) -> [String; 4] {
         [
-            self.bypassed_script(),
+            self.refusal_script(),
             self.early_close_script(),
             self.timeout_script(timeouts),
             self.stale_entry_script(),
@@ -321,27 +324,15 @@ impl Rules {
         format!("{add}delete {OBJECT}\n{add}{}", add_chains(&[chain]))
     }
 
-    /// Returns an addition to [`script`](Self::script) for the connections to an inbound's port at the host's other
-    /// addresses. They usually reach the same application, so they are reset once mTLS is strict.
-    ///
-    /// That needs the flag `strict`, because `permissive` is also absent after a crash or a reload of the firewall.
-    fn bypassed_script(&self) -> String {
-        if self.platform == Platform::Pod {
-            return String::new();
-        }
+    /// Returns an addition to [`script`](Self::script) that leaves an undeclared destination alone unless something
+    /// listens on all addresses. Its clients then get a refusal and can try their next address, or reach another server
+    /// that sees their own.
+    fn refusal_script(&self) -> String {
+        let [v4, v6] = self.redirects().map(|redirect| format!("socket wildcard 1 {redirect}"));
 
-        let mut rules = vec![
-            "meta l4proto != tcp return".to_owned(),
-            "iif lo return".to_owned(),
-            format!("ct label {BYPASSED_LABEL} meta pkttype @strict reject with tcp reset"),
-        ];
-        let label =
-            format!("tcp dport @ports meta pkttype @permissive ct label set {BYPASSED_LABEL}");
-        rules.extend(self.for_inbound(&[&label]));
-
-        let mut script = String::new();
-        for rule in rules {
-            script += &format!("add rule inet higuma bypassed {rule}\n");
+        let mut script = "flush chain inet higuma inbound_last\n".to_owned();
+        for rule in self.for_inbound(&[OTHER_PORT, &v4, &v6]) {
+            script += &format!("add rule inet higuma inbound_last {rule}\n");
         }
         script
     }
@@ -424,9 +415,6 @@ impl Rules {
             ]
         };
         let on_flag = |verb: &str, set: &str| vec![format!("{verb} @{set} {{ meta pkttype }}")];
-        let on_mode = |permissive_verb: &str, strict_verb: &str| {
-            [on_flag(strict_verb, "strict"), on_flag(permissive_verb, "permissive")].concat()
-        };
 
         let on_registration = |name_verb: &str, flag_verb: &str| {
             let mut actions = on_flag(flag_verb, "deregistered");
@@ -438,8 +426,8 @@ impl Rules {
         for (announcement, actions) in [
             (Announcement::AddInbound, on_inbounds("update")),
             (Announcement::DeleteInbound, on_inbounds("delete")),
-            (Announcement::Permissive, on_mode("update", "delete")),
-            (Announcement::Strict, on_mode("delete", "add")),
+            (Announcement::Permissive, on_flag("update", "permissive")),
+            (Announcement::Strict, on_flag("delete", "permissive")),
             (Announcement::Registered, on_registration("update", "delete")),
             (Announcement::Deregistered, on_registration("delete", "add")),
         ] {
@@ -455,14 +443,24 @@ impl Rules {
 
     /// Precedes the host's own translations, such as a container's published ports, so that they cannot bypass mTLS.
     fn inbound_chain(&self) -> Vec<String> {
-        // Only the port changes. The statement `redirect` would drop what arrives on an interface without an address.
-        let port = self.inbound_port;
-        let redirects =
-            ["ip", "ip6"].map(|ip| format!("meta l4proto tcp dnat {ip} to {ip} daddr : {port}"));
-
+        let redirects = self.redirects();
         let mut actions = Vec::from(PASSED_THROUGH);
         actions.extend(redirects.iter().map(String::as_str));
         self.for_inbound(&actions)
+    }
+
+    /// Redirects the connections to an inbound's port at the host's other addresses, unless the host has translated
+    /// them. They usually reach the same application, so strict mTLS must be able to close them later. A rule cannot: its
+    /// reset reaches only one end, and the other may keep a database's locks for hours.
+    fn inbound_last_chain(&self) -> Vec<String> {
+        let [v4, v6] = self.redirects();
+        self.for_inbound(&[OTHER_PORT, &v4, &v6])
+    }
+
+    /// Changes only the port. The statement `redirect` would drop what arrives on an interface without an address.
+    fn redirects(&self) -> [String; 2] {
+        let port = self.inbound_port;
+        ["ip", "ip6"].map(|ip| format!("meta l4proto tcp dnat {ip} to {ip} daddr : {port}"))
     }
 
     /// Applies `verdicts` to the connections that would avoid the redirection. For example, a stray ACK creates a connection tracking

@@ -55,25 +55,35 @@ fn owner_reference_cannot_hide_the_namespace_of_a_service() {
 #[test]
 fn services_of_one_port_share_the_most_specific_protocol() {
     let mut plain = service();
-    (plain["metadata"]["name"], plain["spec"]["ports"][0]["appProtocol"]) =
-        ("raw".into(), "tcp".into());
+    plain["metadata"]["name"] = "raw".into();
+    plain["spec"]["ports"][0]["appProtocol"] = Value::Null;
     let networking = networking(&Cluster { services: table(&[service(), plain]), ..cluster() });
     assert_eq!(networking["inbound"][1]["tags"]["kuma.io/service"], "raw_shop_svc_80");
     assert_eq!(networking["inbound"][1]["tags"]["kuma.io/protocol"], "http");
 }
 
 #[test]
-fn port_is_tcp_if_one_of_its_services_declares_tls() {
-    let mut secure = service();
-    secure["metadata"]["name"] = "secure".into();
-    secure["spec"]["ports"][0]["appProtocol"] = "HTTPS".into();
-    let cluster = Cluster { services: table(&[service(), secure]), ..cluster() };
+fn port_is_tcp_if_one_of_its_services_is_opaque() {
+    let ports = [
+        json!({"port": 80, "appProtocol": "https"}),
+        json!({"port": 80, "appProtocol": "tcp"}),
+        json!({"port": 80, "name": "web-tls"}),
+        json!({"port": 443}),
+    ];
+    for mut port in ports {
+        let mut other = service();
+        port["targetPort"] = 8080.into();
+        other["metadata"]["name"] = "other".into();
+        other["spec"]["ports"] = json!([port]);
+        let cluster = Cluster { services: table(&[service(), other]), ..cluster() };
 
-    let proxy = cluster.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged).unwrap();
-    let inbounds = &proxy.document.spec["networking"]["inbound"];
-    assert_eq!(inbounds[0]["tags"]["kuma.io/protocol"], "tcp");
-    assert_eq!(inbounds[1]["tags"]["kuma.io/protocol"], "tcp");
-    assert!(proxy.problems[0].starts_with("HTTP policies do not apply to api_shop_svc_80"));
+        let proxy = cluster.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged);
+        let proxy = proxy.unwrap();
+        let inbounds = &proxy.document.spec["networking"]["inbound"];
+        assert_eq!(inbounds[0]["tags"]["kuma.io/protocol"], "tcp", "{port}");
+        assert_eq!(inbounds[1]["tags"]["kuma.io/protocol"], "tcp", "{port}");
+        assert!(proxy.problems[0].starts_with("HTTP policies do not apply to api_shop_svc_80"));
+    }
 }
 
 #[test]

@@ -75,6 +75,26 @@ fn endpoints_are_listed_from_the_first_proxy_until_the_host_name_expires() {
 }
 
 #[test]
+fn port_stays_tcp_while_its_service_leaves() {
+    let mut dual = service();
+    let https = json!({"name": "secure", "port": 443, "targetPort": 8080});
+    dual["spec"]["ports"].as_array_mut().unwrap().push(https);
+    let with_pods =
+        |pods: &[Value]| Cluster { services: table(&[dual.clone()]), ..mixed_cluster(pods) };
+
+    let mixed = with_pods(&[pod(), plain_pod()]);
+    let proxy = mixed.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged).unwrap();
+    let dataplane = stored(&proxy.document, Owner::zone("east"));
+    let mut desired = Desired::default();
+    let leaving = cluster_service(&mut desired, &mixed, &[dataplane]);
+    assert_eq!(unmeshed(&leaving)["protocol"], "tcp");
+
+    let store = [stored(&leaving, Owner::zone("east"))];
+    let left = cluster_service(&mut desired, &with_pods(&[plain_pod()]), &store);
+    assert_eq!(unmeshed(&left)["protocol"], "tcp");
+}
+
+#[test]
 fn pod_is_unmeshed_only_if_its_object_says_so() {
     let mut successor = plain_pod();
     successor["metadata"]["uid"] = "pod-3".into();

@@ -97,8 +97,8 @@ pub(crate) struct PlanContext<'a> {
     pub(crate) quotas: &'a Quotas,
     /// The proxies whose credentials are rejected, but that may still serve traffic.
     pub(crate) rejected: BTreeSet<Key>,
-    /// Returns whether Kubernetes reports a stored proxy's pod as ready.
-    pub(crate) has_ready_pod: Box<dyn Fn(&Resource) -> bool + Send + Sync + 'a>,
+    /// Returns whether Kubernetes reports a stored proxy's pod as running.
+    pub(crate) has_running_pod: Box<dyn Fn(&Resource) -> bool + Send + Sync + 'a>,
     /// Whether this replica handles disconnected proxies and allocates VIPs.
     pub(crate) is_leader: bool,
     /// `None` in a single-replica zone.

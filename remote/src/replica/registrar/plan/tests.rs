@@ -19,7 +19,7 @@ struct Fixture {
     state: PlannerState,
     start: Instant,
     rejected: BTreeSet<Key>,
-    ready_pods: BTreeSet<Key>,
+    running_pods: BTreeSet<Key>,
     cluster_version: ClusterVersion,
 }
 
@@ -32,7 +32,7 @@ impl Fixture {
             state: PlannerState::default(),
             start: Instant::now(),
             rejected: BTreeSet::new(),
-            ready_pods: BTreeSet::new(),
+            running_pods: BTreeSet::new(),
             cluster_version: ClusterVersion::FIRST,
         }
     }
@@ -59,7 +59,7 @@ impl Fixture {
     }
 
     fn step_with(&mut self, view: &View, seconds: u64, instance: &str) -> Plan {
-        let ready_pods = self.ready_pods.clone();
+        let running_pods = self.running_pods.clone();
         let context = PlanContext {
             now: self.start + Duration::from_secs(seconds),
             settled_at: self.start + GRACE,
@@ -67,7 +67,7 @@ impl Fixture {
             instance,
             quotas: Quotas::DEFAULT,
             rejected: self.rejected.clone(),
-            has_ready_pod: Box::new(move |proxy| ready_pods.contains(&proxy.key)),
+            has_running_pod: Box::new(move |proxy| running_pods.contains(&proxy.key)),
             is_leader: true,
             replicas: None,
         };
@@ -119,10 +119,10 @@ impl Fixture {
 }
 
 #[test]
-fn silent_proxy_stays_while_its_pod_is_ready() {
+fn silent_proxy_stays_while_its_pod_runs() {
     let mut fixture = Fixture::new();
     let key = fixture.connect(1);
-    fixture.ready_pods.insert(key.clone());
+    fixture.running_pods.insert(key.clone());
     fixture.step(100, "cp");
     fixture.connected.remove(&key);
 
@@ -131,7 +131,7 @@ fn silent_proxy_stays_while_its_pod_is_ready() {
     }
     assert_eq!(fixture.silent(&key), Some(true));
 
-    fixture.ready_pods.clear();
+    fixture.running_pods.clear();
     fixture.step(2010, "cp");
     assert_eq!(fixture.silent(&key), None);
 }

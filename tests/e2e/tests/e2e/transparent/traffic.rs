@@ -156,8 +156,7 @@ async fn other_connections_pass_through_or_are_refused() -> Result<()> {
     lab.finish()
 }
 
-/// In permissive mode, the connections to other ports and addresses bypass the proxy. Strict mode closes those to an
-/// inbound's port.
+/// In permissive mode, the proxy passes through only the connections to an inbound's port at another address.
 async fn check_redirected_ports(lab: &Lab) -> Result<()> {
     let passed_through = async || {
         let stats = lab.envoy_stats("api", "inbound_passthrough_ipv6.upstream_cx_total$").await?;
@@ -166,24 +165,9 @@ async fn check_redirected_ports(lab: &Lab) -> Result<()> {
 
     let before = passed_through().await?;
     instance(lab, "solo", "[fd00::3]:9090").await?;
-    instance(lab, "solo", "[fd00::3]:8080").await?;
     assert_eq!(passed_through().await?, before);
-
-    let stream = lab.network("solo")?.enter(|| TcpStream::connect("[fd00::3]:8080"))?;
-    stream.set_nonblocking(true)?;
-    let stream = tokio::sync::Mutex::new(tokio::net::TcpStream::from_std(stream)?);
-    let is_open = async || {
-        let mut stream = stream.lock().await;
-        let sent = stream.write_all(b"HEAD / HTTP/1.1\r\nhost: api\r\n\r\n").await;
-        let received = stream.read(&mut [0; 4096]).await;
-        Ok(sent.is_ok() && received.is_ok_and(|bytes| bytes > 0))
-    };
-    ensure!(is_open().await?, "the connection is closed in permissive mode");
-
-    let spec = json!({"rules": [{"default": {"mode": "Strict"}}]});
-    lab.apply(&json!({"type": "MeshTLS", "name": "strict", "spec": spec}).to_string()).await?;
-    wait_eq("whether the connection is open", false, &is_open).await?;
-    lab.cli("delete meshtls strict --yes --wait").ok().await?;
+    instance(lab, "solo", "[fd00::3]:8080").await?;
+    assert_eq!(passed_through().await?, before + 1);
     Ok(())
 }
 
