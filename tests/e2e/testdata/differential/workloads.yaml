@@ -724,9 +724,9 @@
   call: lookup @127.0.0.55 own.test
   expect: 192.0.2.54
   difference:
-    description: A query to any server in `/etc/resolv.conf` goes to the first that responds, even if the client addresses another. Zone transfers from them fail.
+    description: A query to any server in `/etc/resolv.conf` goes to the first that responds, even if the client addresses another, also in pods. Zone transfers from them fail.
     output: ''
-    remedy: List that server in `--exclude-outbound-networks`.
+    remedy: List that server in `--exclude-outbound-networks` or the annotation `traffic.kuma.io/exclude-outbound-ips`.
     remedied: lookup @127.0.0.56 own.test
 
 - name: firewall-rule-for-user
