@@ -333,6 +333,7 @@ impl Cluster {
         proxy.labels.get(POD_UID_LABEL) == Some(&pod.uid)
             && keys(proxy.key.name(), pod).contains(&proxy.key)
             && !pod.is_terminating
+            && !pod.has_lost_node
     }
 
     /// Returns whether a stored proxy belongs to a pod that this cluster no longer has.
@@ -523,24 +524,35 @@ impl Builder<'_> {
                 state: PortState::NotReady,
             };
             exposed.extend(exposed.is_empty().then_some(unused));
-            self.use_tcp_for_opaque_ports(&mut exposed);
+            self.use_tcp_for_mixed_ports(&mut exposed);
             networking["inbound"] = exposed.iter().map(|own| self.inbound(own, &exposed)).collect();
         }
         networking["transparentProxying"] = self.transparent_proxying();
         networking
     }
 
-    /// The Services of one port share a listener. If one of them is opaque, that cannot be an HTTP listener.
-    fn use_tcp_for_opaque_ports(&mut self, exposed: &mut [Exposed]) {
-        let opaque = exposed.iter().filter(|own| self.is_opaque(own));
-        let opaque_ports = BTreeSet::from_iter(opaque.map(|own| own.port));
+    /// The Services of one port share a listener. It must be TCP if one of them is opaque, or if they need different
+    /// versions of HTTP, because an HTTP listener uses only one with the application.
+    fn use_tcp_for_mixed_ports(&mut self, exposed: &mut [Exposed]) {
+        let mut mixed_ports = BTreeSet::new();
+        let mut http1_ports = BTreeSet::new();
+        let mut http2_ports = BTreeSet::new();
+        for own in exposed.iter() {
+            match own.protocol {
+                "http" => http1_ports.insert(own.port),
+                "http2" | "grpc" => http2_ports.insert(own.port),
+                _ if self.is_opaque(own) => mixed_ports.insert(own.port),
+                _ => continue,
+            };
+        }
+        mixed_ports.extend(http1_ports.intersection(&http2_ports));
 
         for own in exposed {
-            if own.protocol != "tcp" && opaque_ports.contains(&own.port) {
+            if own.protocol != "tcp" && mixed_ports.contains(&own.port) {
                 let service = own.tags.get(SERVICE_TAG).map_or("", String::as_str);
                 self.problems.push(format!(
-                    "HTTP policies do not apply to {service}, because another Service port leads to port {} and is not HTTP: \
-                     if it is, give it the same appProtocol",
+                    "HTTP policies do not apply to {service}, because another Service port leads to port {} with \
+                     another protocol: if it has the same, give it the same appProtocol",
                     own.port
                 ));
                 own.protocol = "tcp";

@@ -117,6 +117,8 @@ pub(crate) struct Pod {
     /// Its `Ready` condition.
     pub(crate) is_ready: bool,
     pub(crate) is_terminating: bool,
+    /// Whether its node has stopped responding. Kubernetes then deletes it too, unless it belongs to a DaemonSet.
+    pub(crate) has_lost_node: bool,
     /// How long it may take to terminate. Its deletion can override the pod's own setting.
     pub(crate) grace_seconds: Option<i64>,
 }
@@ -175,6 +177,12 @@ impl Retained for Pod {
                 .any(|it| it["type"] == name && it["status"] == value)
         };
         let is_ready = has_condition("Ready", "True");
+        // The node controller changes only the status of this condition, whereas a kubelet gives a reason.
+        let has_lost_node = items(&status["conditions"]).iter().any(|condition| {
+            condition["type"] == "Ready"
+                && condition["status"] == "False"
+                && text(&condition["reason"]).is_empty()
+        });
         // The status keeps the IPs of a stopped sandbox, although other pods can get them.
         let lacks_sandbox = !is_ready && has_condition("PodReadyToStartContainers", "False");
         let addresses = if lacks_sandbox { &[] } else { items(&status["podIPs"]) };
@@ -191,6 +199,7 @@ impl Retained for Pod {
             ports: ports.take(MAX_NAMED_PORTS).collect(),
             is_ready,
             is_terminating: metadata.deletion_timestamp.is_some(),
+            has_lost_node,
             grace_seconds: metadata.deletion_grace_period_seconds,
         })
     }

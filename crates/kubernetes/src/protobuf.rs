@@ -322,6 +322,8 @@ struct PodCondition {
     r#type: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     status: Bytes,
+    #[prost(bytes = "bytes", tag = "5")]
+    reason: Bytes,
 }
 
 #[derive(Message)]
@@ -334,7 +336,11 @@ impl Pod {
     fn into_json(self) -> Value {
         let Self { spec, status } = self;
         let conditions = status.conditions.iter().map(|condition| {
-            json!({"type": optional(&condition.r#type), "status": optional(&condition.status)})
+            json!({
+                "type": optional(&condition.r#type),
+                "status": optional(&condition.status),
+                "reason": optional(&condition.reason),
+            })
         });
         let addresses = status.pod_ips.iter().map(|entry| json!({"ip": optional(&entry.ip)}));
         json!({

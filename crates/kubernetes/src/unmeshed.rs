@@ -10,7 +10,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use higuma_model::spec::{
-    ClusterService, ClusterServicePort, Dataplane, EndpointGroup, Tags, UnmeshedEndpoints, Vip,
+    ClusterService, ClusterServicePort, Dataplane, EndpointGroup, Protocol, Tags,
+    UnmeshedEndpoints, Vip,
 };
 use higuma_model::{Key, Kind, Snapshot, vip};
 
@@ -68,21 +69,30 @@ impl<'a> Endpoint<'a> {
 struct Inbounds {
     /// The meshes that have admitted their pods.
     meshes: BTreeSet<String>,
-    has_tcp: bool,
+    /// The least specific of their protocols.
+    protocol: Option<Protocol>,
 }
 
-/// Returns the protocol of a port's unmeshed endpoints. If its proxies use TCP, that outlasts them, because another
-/// protocol would replace the callers' listeners.
+/// Returns the protocol of a port's unmeshed endpoints. That of its proxies outlasts them, until the port declares
+/// another, because a change would replace the callers' listeners.
 fn unmeshed_protocol(
     port: &ServicePort,
     inbounds: Option<&Inbounds>,
     stored: Option<&UnmeshedEndpoints>,
-) -> &'static str {
-    let is_tcp = match inbounds {
-        Some(inbounds) => inbounds.has_tcp,
-        None => stored.is_some_and(|stored| !stored.meshes.is_empty() && stored.protocol == "tcp"),
-    };
-    if is_tcp { "tcp" } else { port.protocol }
+) -> String {
+    if let Some(protocol) = inbounds.and_then(|inbounds| inbounds.protocol) {
+        return protocol.tag().to_owned();
+    }
+
+    match stored {
+        Some(stored)
+            if !stored.meshes.is_empty()
+                && stored.declared_protocol.as_deref() == Some(port.protocol) =>
+        {
+            stored.protocol.clone()
+        }
+        _ => port.protocol.to_owned(),
+    }
 }
 
 /// Returns the stored endpoints of a Service's port.
@@ -152,7 +162,9 @@ impl<'a> NamespaceView<'a> {
                     let inbounds = inbounds_by_tag.get(&tag);
                     let protocol =
                         unmeshed_protocol(port, inbounds, stored_endpoints(&stored, &tag));
-                    UnmeshedEndpoints { meshes, protocol: protocol.to_owned(), groups: Vec::new() }
+                    let declared_protocol =
+                        (protocol != port.protocol).then(|| port.protocol.to_owned());
+                    UnmeshedEndpoints { meshes, protocol, declared_protocol, groups: Vec::new() }
                 });
                 ports.push(ClusterServicePort { port: port.port, service: tag, unmeshed });
             }
@@ -291,6 +303,7 @@ impl<'a> NamespaceView<'a> {
             spec.unmeshed = Some(UnmeshedEndpoints {
                 meshes: meshes.clone(),
                 protocol: port.protocol.to_owned(),
+                declared_protocol: None,
                 groups: vec![EndpointGroup { ready, ..EndpointGroup::default() }],
             });
         }
@@ -313,7 +326,8 @@ impl<'a> NamespaceView<'a> {
             for inbound in &dataplane.networking.inbound {
                 let of_tag = by_tag.entry(inbound.service().to_owned()).or_default();
                 of_tag.meshes.insert(pod.mesh().to_owned());
-                of_tag.has_tcp |= !inbound.protocol().is_http();
+                let protocol = of_tag.protocol.get_or_insert(Protocol::Grpc);
+                *protocol = inbound.protocol().min(*protocol);
             }
         }
         by_tag

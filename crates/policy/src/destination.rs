@@ -79,6 +79,16 @@ impl Protocol {
         }
     }
 
+    /// Returns the value of its protocol tag.
+    pub fn tag(self) -> &'static str {
+        match self {
+            Self::Tcp => "tcp",
+            Self::Http => "http",
+            Self::Http2 => "http2",
+            Self::Grpc => "grpc",
+        }
+    }
+
     /// Returns whether the protocol is based on HTTP.
     pub fn is_http(self) -> bool {
         self != Self::Tcp

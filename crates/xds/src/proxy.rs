@@ -52,17 +52,20 @@ pub enum ListenerRevision {
     V1,
     /// Adds internal listeners, isolates HTTP/2 streams and TCP clients, hides timeouts from outlier detection, and samples traces regardless of request IDs.
     V2,
+    /// Probes idle clients every 30 s.
+    V3,
 }
 
 impl ListenerRevision {
     /// The node metadata key with the revision's number.
     pub const KEY: &str = "higuma.listener-revision";
-    pub(crate) const LATEST_NUMBER: &str = "2";
+    pub(crate) const LATEST_NUMBER: &str = "3";
 
     /// Returns the latest known revision that is not after the number in the node metadata.
     pub fn from_metadata(number: Option<&str>) -> Self {
         match number.map(str::parse::<u32>) {
-            Some(Ok(2..)) => Self::V2,
+            Some(Ok(3..)) => Self::V3,
+            Some(Ok(2)) => Self::V2,
             _ => Self::V1,
         }
     }
@@ -118,7 +121,7 @@ impl Proxy {
             node_address: None,
             max_connections: None,
             limits_connections: false,
-            revision: ListenerRevision::V2,
+            revision: ListenerRevision::V3,
             enforcement: Enforcement::Handshake,
             patches: PatchStatus::default(),
             rejected: RejectedServices::default(),

@@ -2029,7 +2029,8 @@ spec:
                                     x-kubernetes-preserve-unknown-fields: true
                                     description: >-
                                       For OmitPreviousPriorities, the number of attempts in each priority. Defaults
-                                      to 2.
+                                      to 2. Any value but 1 is raised to `numRetries`, because Envoy could otherwise
+                                      crash.
                               description: >-
                                 The instances that a retry avoids. Defaults to OmitPreviousHosts and
                                 OmitPreviousPriorities.

@@ -6,11 +6,11 @@ use higuma_api::enforcement::{ENFORCEMENT_KEY, Enforcement};
 use serde_json::{Value, json};
 
 const IPPROTO_TCP: u32 = 6;
-/// Caps the retransmission timeout (Linux 6.15). At its minimum of one second, a connection whose data is
-/// not acknowledged fails after 15 s rather than 15 minutes. `TCP_USER_TIMEOUT` is no substitute: it also
+/// Caps the retransmission timeout (Linux 6.15). With a cap of two seconds, a connection whose data is
+/// not acknowledged fails after 27 s rather than 15 minutes. `TCP_USER_TIMEOUT` is no substitute: it also
 /// aborts connections to a live application that pauses reading.
 const TCP_RTO_MAX_MS: u32 = 44;
-const RTO_MAX_MS: u32 = 1_000;
+const RTO_MAX_MS: u32 = 2_000;
 
 /// Returns whether the kernel has `TCP_RTO_MAX_MS`. An unknown socket option fails all of Envoy's
 /// connections.

@@ -63,10 +63,11 @@ fn services_of_one_port_share_the_most_specific_protocol() {
 }
 
 #[test]
-fn port_is_tcp_if_one_of_its_services_is_opaque() {
+fn port_is_tcp_if_its_services_need_different_listeners() {
     let ports = [
         json!({"port": 80, "appProtocol": "https"}),
         json!({"port": 80, "appProtocol": "tcp"}),
+        json!({"port": 80, "appProtocol": "grpc"}),
         json!({"port": 80, "name": "web-tls"}),
         json!({"port": 443}),
     ];
@@ -84,6 +85,23 @@ fn port_is_tcp_if_one_of_its_services_is_opaque() {
         assert_eq!(inbounds[1]["tags"]["kuma.io/protocol"], "tcp", "{port}");
         assert!(proxy.problems[0].starts_with("HTTP policies do not apply to api_shop_svc_80"));
     }
+}
+
+#[test]
+fn pod_runs_until_its_node_is_lost() {
+    let proxy = cluster().proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged);
+    let dataplane = stored(&proxy.unwrap().document, Owner::zone("east"));
+    let is_running = |condition: Value| {
+        let mut pod = pod();
+        pod["status"]["conditions"] = json!([condition]);
+        Cluster { pods: table(&[pod]), ..cluster() }.has_running_pod(&dataplane)
+    };
+
+    assert!(is_running(json!({"type": "Ready", "status": "True"})));
+    assert!(is_running(
+        json!({"type": "Ready", "status": "False", "reason": "ContainersNotReady"})
+    ));
+    assert!(!is_running(json!({"type": "Ready", "status": "False"})));
 }
 
 #[test]

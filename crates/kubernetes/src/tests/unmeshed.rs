@@ -75,23 +75,32 @@ fn endpoints_are_listed_from_the_first_proxy_until_the_host_name_expires() {
 }
 
 #[test]
-fn port_stays_tcp_while_its_service_leaves() {
-    let mut dual = service();
-    let https = json!({"name": "secure", "port": 443, "targetPort": 8080});
-    dual["spec"]["ports"].as_array_mut().unwrap().push(https);
-    let with_pods =
-        |pods: &[Value]| Cluster { services: table(&[dual.clone()]), ..mixed_cluster(pods) };
+fn shared_port_keeps_its_protocol_while_its_service_leaves() {
+    for (own, sibling, shared) in [("http", "https", "tcp"), ("", "http", "http")] {
+        let cluster = |own: &str, pods: &[Value]| {
+            let mut dual = service();
+            let ports = dual["spec"]["ports"].as_array_mut().unwrap();
+            ports[0]["appProtocol"] = own.into();
+            ports
+                .push(json!({"name": "b", "port": 81, "targetPort": 8080, "appProtocol": sibling}));
+            Cluster { services: table(&[dual]), ..mixed_cluster(pods) }
+        };
 
-    let mixed = with_pods(&[pod(), plain_pod()]);
-    let proxy = mixed.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged).unwrap();
-    let dataplane = stored(&proxy.document, Owner::zone("east"));
-    let mut desired = Desired::default();
-    let leaving = cluster_service(&mut desired, &mixed, &[dataplane]);
-    assert_eq!(unmeshed(&leaving)["protocol"], "tcp");
+        let mixed = cluster(own, &[pod(), plain_pod()]);
+        let proxy =
+            mixed.proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged).unwrap();
+        let dataplane = stored(&proxy.document, Owner::zone("east"));
+        let mut desired = Desired::default();
+        let leaving = cluster_service(&mut desired, &mixed, &[dataplane]);
+        assert_eq!(unmeshed(&leaving)["protocol"], shared);
 
-    let store = [stored(&leaving, Owner::zone("east"))];
-    let left = cluster_service(&mut desired, &with_pods(&[plain_pod()]), &store);
-    assert_eq!(unmeshed(&left)["protocol"], "tcp");
+        let store = [stored(&leaving, Owner::zone("east"))];
+        let left = cluster_service(&mut desired, &cluster(own, &[plain_pod()]), &store);
+        assert_eq!(unmeshed(&left)["protocol"], shared);
+
+        let changed = cluster_service(&mut desired, &cluster("http2", &[plain_pod()]), &store);
+        assert_eq!(unmeshed(&changed)["protocol"], "http2");
+    }
 }
 
 #[test]

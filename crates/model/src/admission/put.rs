@@ -50,9 +50,15 @@ impl Admission<'_> {
         }
 
         let mut admitted = self.admit(document, precondition, pending)?;
-        if let Some(transaction) = &mut admitted.transaction {
-            transaction.checks.extend(checks);
-            dedup(&mut transaction.checks);
+        let Some(transaction) = &mut admitted.transaction else { return Ok(admitted) };
+        transaction.checks.extend(checks);
+        dedup(&mut transaction.checks);
+
+        if let Some(Operation::Put(draft)) = transaction.operations.first()
+            && draft.key.kind().is_proxy()
+        {
+            let wanted = draft.to_resource(self.role.owner());
+            admitted.warnings.extend(self.check_not_connected(&wanted)?);
         }
         Ok(admitted)
     }

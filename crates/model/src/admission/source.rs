@@ -1,10 +1,12 @@
-//! The rule that a resource has one source: the REST API, a Kubernetes object or mirroring.
+//! The rule that a resource has one source: the REST API, a Kubernetes object, a connected proxy or mirroring.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::authorize::check_hash_tables;
 use super::{Admission, AdmittedChange, Principal, Rejection, Role};
 use crate::quota::Quotas;
+use crate::spec::{Dataplane, DataplaneInsight};
 use crate::violation::{Violations, path};
 use crate::{
     Author, Check, Document, Key, Kind, Labels, Resource, SYSTEM_NAMESPACES, Snapshot, labels,
@@ -34,6 +36,20 @@ pub(super) fn check_not_mirror(document: &Document) -> Result<(), Rejection> {
 pub fn cluster_keys(snapshot: &Snapshot) -> impl Iterator<Item = (&str, &Arc<Resource>)> {
     let secrets = snapshot.of_kind(Kind::GlobalSecret);
     secrets.filter_map(|keys| Some((keys.key.name().strip_prefix(CLUSTER_KEYS_PREFIX)?, keys)))
+}
+
+/// Returns a proxy's labels, except for those in which the zone records its state.
+fn own_labels(proxy: &Resource) -> impl Iterator<Item = (&String, &String)> {
+    proxy.labels.iter().filter(|(name, _)| !name.starts_with("higuma.io/"))
+}
+
+/// Returns the services of a Dataplane, or none for another kind of proxy.
+fn services(proxy: &Resource) -> BTreeSet<String> {
+    if proxy.key.kind() != Kind::Dataplane {
+        return BTreeSet::new();
+    }
+    let Ok(dataplane) = proxy.decode::<Dataplane>() else { return BTreeSet::new() };
+    dataplane.services().map(str::to_owned).collect()
 }
 
 fn takes_over(labels: &Labels) -> bool {
@@ -164,6 +180,45 @@ impl Admission<'_> {
             self.check_not_imported(&key)?;
         }
         Ok(cluster_keys(self.snapshot).next().map(|_| self.unchanged_check(&key)))
+    }
+
+    /// Rejects a change that a connected proxy would undo at once. A Dataplane of other services is admitted with a
+    /// warning, because it evicts a proxy whose credential does not cover those.
+    pub(super) fn check_not_connected(
+        &self,
+        wanted: &Resource,
+    ) -> Result<Option<String>, Rejection> {
+        let key = &wanted.key;
+        let Some(stored) = self.connected_proxy(key) else { return Ok(None) };
+        if wanted.spec == stored.spec && own_labels(wanted).eq(own_labels(stored)) {
+            return Ok(None);
+        }
+
+        if services(wanted) != services(stored) {
+            return Ok(Some(format!(
+                "the proxy of {key} is connected: it is evicted if its credential does not cover \
+                 these services, and otherwise undoes this change"
+            )));
+        }
+        let detail = format!(
+            "{key} is managed by its connected proxy: change that proxy's file or flags, and restart it"
+        );
+        Err(Rejection::ReadOnly { detail })
+    }
+
+    /// Returns the stored resource of a proxy that has an open stream.
+    pub(super) fn connected_proxy(&self, key: &Key) -> Option<&Resource> {
+        let stored = self.snapshot.get(key)?;
+        let is_connected = if key.kind() == Kind::Dataplane {
+            let insight = Key::new(Kind::DataplaneInsight, key.mesh(), key.name());
+            self.snapshot.get(&insight)?.decode::<DataplaneInsight>().ok()?.is_online()
+        } else {
+            // Ingresses and egresses have no insights.
+            key.kind().is_zone_proxy()
+                && stored.labels.contains_key(labels::CREDENTIAL)
+                && !stored.is_silent()
+        };
+        is_connected.then_some(stored)
     }
 
     pub(super) fn check_not_imported(&self, key: &Key) -> Result<(), Rejection> {

@@ -37,6 +37,7 @@ const UNMESHED_ENDPOINTS: &[Field] = &[
     field(1, "meshes", List(&Text)),
     field(2, "protocol", Text),
     field(3, "groups", List(&Message(ENDPOINT_GROUP))),
+    field(4, "declaredProtocol", Text),
 ];
 
 const ENDPOINT_GROUP: &[Field] =

@@ -37,13 +37,16 @@ pub struct ClusterServicePort {
 
 /// The endpoints of a Service's port whose traffic passes through no sidecar.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub struct UnmeshedEndpoints {
     /// The meshes in which the port also has instances, or recently had. Only their proxies use `groups`.
     /// Other proxies leave the cluster IP to Kubernetes.
     pub meshes: BTreeSet<String>,
-    /// The port's declared protocol, as a value of `kuma.io/protocol`.
+    /// The protocol with which they are called, as a value of `kuma.io/protocol`.
     pub protocol: String,
+    /// The port's own protocol, if it has another because it shares the listener of its pods' sidecars.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub declared_protocol: Option<String>,
     /// Empty if `meshes` is.
     pub groups: Vec<EndpointGroup>,
 }

@@ -191,10 +191,37 @@ fn check_typed(kind: Kind, parsed: ParsedSpec, strict: bool, report: &mut Report
              that already use it; set networking.disableHostDNSEntry to leave them alone",
         );
     }
+    if kind == Kind::MeshRetry {
+        check_update_frequencies(&parsed.canonical, report);
+    }
     for violation in parsed.violations {
         report.reject(path::join(root, &violation.field), violation.reason);
     }
     Spec::Json(parsed.canonical.to_string().into())
+}
+
+/// Warns about each `updateFrequency` of a MeshRetry that proxies get as its `numRetries` instead.
+fn check_update_frequencies(spec: &Value, report: &mut Report) {
+    for (index, item) in spec["to"].as_array().into_iter().flatten().enumerate() {
+        let http = &item["default"]["http"];
+        let Some(retries) = http["numRetries"].as_u64() else { continue };
+        let mut entries = http["hostSelection"].as_array().into_iter().flatten();
+        let Some(entry) = entries.find(|entry| entry["predicate"] == "OmitPreviousPriorities")
+        else {
+            continue;
+        };
+
+        let frequency = entry["updateFrequency"].as_u64().unwrap_or(2);
+        if (2..retries).contains(&frequency) {
+            report.warn(
+                &format!("spec.to[{index}].default.http.hostSelection"),
+                &format!(
+                    "updateFrequency is raised to {retries}, because Envoy can crash with {frequency}; \
+                     set it to 1 to change the priority before the last retry"
+                ),
+            );
+        }
+    }
 }
 
 fn check_role(document: &Document, report: &mut Report) {

@@ -662,6 +662,22 @@ fn secrets() {
 }
 
 #[test]
+fn warns_about_an_update_frequency_that_is_raised() {
+    let warnings = |frequency: u32| {
+        let priorities =
+            json!({"predicate": "OmitPreviousPriorities", "updateFrequency": frequency});
+        let http = json!({"numRetries": 3, "hostSelection": [priorities]});
+        let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": http}}]});
+        let manifest = json!({"type": "MeshRetry", "mesh": "default", "name": "all", "spec": spec});
+        check(&Document::parse(manifest).unwrap(), true).unwrap().warnings
+    };
+
+    assert!(warnings(2)[0].contains("updateFrequency is raised to 3"));
+    assert_eq!(warnings(1), [""; 0]);
+    assert_eq!(warnings(3), [""; 0]);
+}
+
+#[test]
 fn warns_that_kafka_is_proxied_as_tcp() {
     let tags = json!({"kuma.io/service": "web", "kuma.io/protocol": "kafka"});
     let document = merge(inbound(), json!({"tags": tags}));

@@ -161,7 +161,8 @@ pub(super) struct HostPredicate {
     /// its instances have them.
     #[schemars(extend("format" = "tags"))]
     tags: Option<Tags>,
-    /// For OmitPreviousPriorities, the number of attempts in each priority. Defaults to 2.
+    /// For OmitPreviousPriorities, the number of attempts in each priority. Defaults to 2. Any value but 1 is raised to
+    /// `numRetries`, because Envoy could otherwise crash.
     #[schemars(range(min = 1, max = 2_147_483_647))]
     update_frequency: Option<u32>,
 }

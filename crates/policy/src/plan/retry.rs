@@ -82,7 +82,7 @@ pub struct HostSelection {
 }
 
 impl Retry {
-    /// Retries undelivered requests on another instance, then on another priority.
+    /// Retries undelivered requests on other instances, and finally on another priority.
     pub(crate) fn undelivered() -> Self {
         Self {
             conditions: UNDELIVERED.into(),

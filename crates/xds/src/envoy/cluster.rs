@@ -23,6 +23,7 @@ use prost::Message as _;
 use super::message::{
     address, ads, boolean, duration, host_metadata, limit, pack, text_value, uint32, unless_default,
 };
+use super::protocol::Keepalive;
 use super::{forward_proxy, health, internal, protocol, tls};
 use crate::config::{Encoded, NamedResource, References, digest};
 use crate::names;
@@ -51,14 +52,19 @@ const SERVERS_SEPARATOR: char = '@';
 /// The metadata of an endpoint that selects its transport socket.
 const SOCKET_MATCH_NAMESPACE: &str = "envoy.transport_socket_match";
 
-pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
-    let keepalive = if plan.probes_peers {
-        protocol::proxy_keepalive()
+fn keepalive(plan: &ClusterPlan) -> Keepalive {
+    if plan.probes_peers && plan.http.is_some() {
+        Keepalive::HTTP_INSTANCE
+    } else if plan.probes_peers {
+        Keepalive::TCP_INSTANCE
     } else if is_application(plan) {
-        protocol::keepalive()
+        Keepalive::SLOW
     } else {
-        protocol::outside_keepalive()
-    };
+        Keepalive::PEER
+    }
+}
+
+pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
     let mut cluster = pb::Cluster {
         name: plan.name.to_string(),
         alt_stat_name: if *plan.stat_name == *plan.name {
@@ -73,7 +79,7 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
         connect_timeout: duration(plan.connect_timeout),
         per_connection_buffer_limit_bytes: buffer_limit(plan).and_then(uint32),
         upstream_connection_options: Some(pb::UpstreamConnectionOptions {
-            tcp_keepalive: keepalive,
+            tcp_keepalive: Some(keepalive(plan).encode()),
             ..Default::default()
         }),
         typed_extension_protocol_options: plan

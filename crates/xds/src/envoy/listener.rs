@@ -17,9 +17,10 @@ use super::chains::{self, History};
 use super::cluster::SHARED_BUFFER_BYTES;
 use super::message::{self, address, duration, pack, seconds, text_value, uint32};
 use super::permitted::Permitted;
+use super::protocol::Keepalive;
 use super::{
-    access_log, failures, fallback, filter, http, limits, matcher, passthrough, protocol, rbac,
-    route, timeouts, tls, tracing,
+    access_log, failures, fallback, filter, http, limits, matcher, passthrough, rbac, route,
+    timeouts, tls, tracing,
 };
 use crate::config::{Encoded, NamedResource, References, ResourceType, digest};
 use crate::names::{self, ZonalSni};
@@ -175,16 +176,21 @@ fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> p
         transport_socket_connect_timeout: handshake_timeout(plan),
         ..chain(true)
     });
-    let (direction, tcp_keepalive) = match plan.direction {
-        Direction::Inbound => (TrafficDirection::Inbound, protocol::keepalive()),
+    let direction = match plan.direction {
+        Direction::Inbound => TrafficDirection::Inbound,
+        Direction::Outbound => TrafficDirection::Outbound,
+    };
+    let keepalive = match plan.direction {
+        Direction::Inbound if plan.revision >= ListenerRevision::V3 => Some(Keepalive::PEER),
+        Direction::Inbound => Some(Keepalive::SLOW),
         // Outbound clients are local, so the kernel reports a disconnect without keepalive.
-        Direction::Outbound => (TrafficDirection::Outbound, None),
+        Direction::Outbound => None,
     };
     let mut listener = pb::Listener {
         name: plan.name(),
         address: Some(address(&plan.address.0.to_string(), plan.address.1)),
         traffic_direction: direction.into(),
-        tcp_keepalive,
+        tcp_keepalive: keepalive.map(Keepalive::encode),
         bind_to_port: plan.is_virtual.then_some(BoolValue { value: false }),
         filter_chains: mtls
             .into_iter()

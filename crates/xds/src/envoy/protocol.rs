@@ -34,15 +34,6 @@ pub(super) const MAX_APPLICATION_STREAMS: u32 = 100;
 /// host.
 const PING_INTERVAL_SECS: i64 = 3;
 const PING_TIMEOUT_SECS: i64 = 7;
-/// TCP keepalive for connections to another proxy: 11 s in total.
-const PROXY_IDLE_SECONDS: u32 = 5;
-const PROXY_PROBE_SECONDS: u32 = 1;
-const PROXY_PROBES: u32 = 6;
-/// TCP keepalive for other connections, which no caller is waiting on.
-const KEEPALIVE_IDLE_SECONDS: u32 = 300;
-const KEEPALIVE_PROBE_SECONDS: u32 = 30;
-const KEEPALIVE_PROBES: u32 = 4;
-const OUTSIDE_PROBES: u32 = 11;
 
 /// Allowed HTTP/1.1 upgrades: WebSocket and the protocols of container runtimes. Envoy forwards
 /// only upgrades that are listed by name.
@@ -127,30 +118,30 @@ pub(super) fn common_client() -> pb::HttpProtocolOptions {
     }
 }
 
-/// Detects dead peers on connections that may otherwise idle indefinitely.
-pub(super) fn keepalive() -> Option<pb::TcpKeepalive> {
-    Some(pb::TcpKeepalive {
-        keepalive_time: uint32(KEEPALIVE_IDLE_SECONDS),
-        keepalive_interval: uint32(KEEPALIVE_PROBE_SECONDS),
-        keepalive_probes: uint32(KEEPALIVE_PROBES),
-    })
+/// The TCP keepalive of a connection. It survives an outage for as long as the probes take.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Keepalive {
+    idle_seconds: u32,
+    interval_seconds: u32,
+    probes: u32,
 }
 
-/// Replaces the application's own probes to a server outside the mesh, which the proxy cannot see. It keeps a connection
-/// open through a NAT gateway, and outlasts an outage of five minutes.
-pub(super) fn outside_keepalive() -> Option<pb::TcpKeepalive> {
-    Some(pb::TcpKeepalive {
-        keepalive_time: uint32(KEEPALIVE_PROBE_SECONDS),
-        keepalive_interval: uint32(KEEPALIVE_PROBE_SECONDS),
-        keepalive_probes: uint32(OUTSIDE_PROBES),
-    })
-}
+impl Keepalive {
+    /// For HTTP connections to the instances of a service, whose requests can be retried elsewhere.
+    pub(super) const HTTP_INSTANCE: Self = Self { idle_seconds: 5, interval_seconds: 1, probes: 6 };
+    /// For TCP connections to them. Their callers' own probes reach only the proxy, and may be waiting for a dead host.
+    pub(super) const TCP_INSTANCE: Self = Self { idle_seconds: 5, interval_seconds: 2, probes: 15 };
+    /// For clients, and for servers outside the mesh. It keeps a connection open through a NAT gateway. After an
+    /// outage, it soon finds that the peer has given up, so that a database can release that session's locks.
+    pub(super) const PEER: Self = Self { idle_seconds: 30, interval_seconds: 30, probes: 11 };
+    /// For the application, and for the clients of earlier listener revisions.
+    pub(super) const SLOW: Self = Self { idle_seconds: 300, interval_seconds: 30, probes: 4 };
 
-/// Detects a proxy whose host stopped responding while a caller waits for data.
-pub(super) fn proxy_keepalive() -> Option<pb::TcpKeepalive> {
-    Some(pb::TcpKeepalive {
-        keepalive_time: uint32(PROXY_IDLE_SECONDS),
-        keepalive_interval: uint32(PROXY_PROBE_SECONDS),
-        keepalive_probes: uint32(PROXY_PROBES),
-    })
+    pub(super) fn encode(self) -> pb::TcpKeepalive {
+        pb::TcpKeepalive {
+            keepalive_time: uint32(self.idle_seconds),
+            keepalive_interval: uint32(self.interval_seconds),
+            keepalive_probes: uint32(self.probes),
+        }
+    }
 }

@@ -33,8 +33,19 @@ pub(super) fn policy(plan: &Retry) -> pb::RetryPolicy {
         rate_limited_retry_back_off: plan.rate_limited.as_ref().map(rate_limited),
         retry_host_predicate: host_predicates(&plan.hosts),
         host_selection_retry_max_attempts: plan.hosts.max_attempts.into(),
-        retry_priority: plan.hosts.attempts_per_priority.map(other_priority),
+        retry_priority: update_frequency(plan).map(other_priority),
         ..Default::default()
+    }
+}
+
+/// Returns the number of attempts after which a retry changes its priority: one, or all but the last.
+///
+/// With a number in between, Envoy reuses the priorities of an earlier attempt. It then crashes if the cluster has been
+/// replaced by one with fewer priorities, which the owner of a service can cause.
+fn update_frequency(plan: &Retry) -> Option<u32> {
+    match plan.hosts.attempts_per_priority? {
+        1 => Some(1),
+        attempts => Some(attempts.max(plan.max_retries)),
     }
 }
 

@@ -432,8 +432,8 @@ listeners:
     name: inbound:10.0.0.1:8081
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "inbound:10.0.0.1:8082":
     accessLog:
@@ -527,8 +527,8 @@ listeners:
     name: inbound:10.0.0.1:8082
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "inbound:fd00::1:8083":
     address:
@@ -772,8 +772,8 @@ listeners:
     name: inbound:fd00::1:8083
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "outbound:127.0.0.1:9001":
     address:

@@ -502,8 +502,8 @@ listeners:
     name: inbound:10.0.0.3:5432
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "outbound:240.1.0.1:80":
     address:
@@ -925,7 +925,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
       - match:
           prefix: /
@@ -952,7 +952,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
   "outbound:far":
     name: outbound:far
@@ -1005,7 +1005,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
       - match:
           prefix: /
@@ -1032,7 +1032,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
   "outbound:web":
     name: outbound:web
@@ -1085,7 +1085,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
       - match:
           prefix: /
@@ -1112,7 +1112,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
 filters:
   "inbound:10.0.0.3:5432|envoy.filters.network.rbac":

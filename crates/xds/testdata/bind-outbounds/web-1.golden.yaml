@@ -759,8 +759,8 @@ listeners:
     name: inbound:10.0.0.1:8080
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "outbound:127.0.0.1:9001":
     address:
@@ -1414,7 +1414,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
       - match:
           prefix: /
@@ -1441,7 +1441,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
   "outbound:api":
     name: outbound:api
@@ -1494,7 +1494,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
       - match:
           prefix: /
@@ -1521,7 +1521,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
   "outbound:api|63acdb7eb64af305282f9beb816b942a":
     name: outbound:api|63acdb7eb64af305282f9beb816b942a
@@ -1574,7 +1574,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
       - match:
           prefix: /
@@ -1601,7 +1601,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
   "outbound:far":
     name: outbound:far
@@ -1654,7 +1654,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
       - match:
           prefix: /
@@ -1681,7 +1681,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
   "outbound:web":
     name: outbound:web
@@ -1734,7 +1734,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
       - match:
           prefix: /
@@ -1761,7 +1761,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
 secrets:
 - identity_cert:secret:default

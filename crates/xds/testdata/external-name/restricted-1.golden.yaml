@@ -209,8 +209,8 @@ listeners:
     name: inbound:0.0.0.0:15006
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
     useOriginalDst: true
   "inbound:10.0.0.2:8080":
@@ -258,8 +258,8 @@ listeners:
     name: inbound:10.0.0.2:8080
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "outbound:127.0.0.1:15001":
     address:

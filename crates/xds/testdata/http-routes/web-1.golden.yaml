@@ -409,8 +409,8 @@ listeners:
     name: inbound:10.0.0.1:8080
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "outbound:127.0.0.1:9001":
     address:
@@ -608,7 +608,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
           weightedClusters:
             clusters:
@@ -658,7 +658,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
           weightedClusters:
             clusters:
@@ -712,7 +712,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
           weightedClusters:
             clusters:
@@ -762,7 +762,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
           weightedClusters:
             clusters:
@@ -800,7 +800,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
       - match:
           prefix: /
@@ -827,7 +827,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
 filters:
   "inbound:10.0.0.1:8080|envoy.filters.network.rbac":

@@ -277,8 +277,8 @@ listeners:
     name: inbound:10.0.0.3:8080
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
 routes:
   "inbound:10.0.0.3:8080":

@@ -36,8 +36,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1}":
     altStatName: default_api_494f37038012553ded662d123085d5b9
@@ -76,8 +76,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{kuma.io/protocol=http,mesh=default}":
     altStatName: default_api_f4c4383285eb46ad6021403ac29e6862
@@ -116,8 +116,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{kuma.io/zone=east,mesh=default}":
     altStatName: default_api_ee4984f4b622f78e0fd9b32028eef272
@@ -156,8 +156,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default,team=a,version=v2}":
     altStatName: default_api_38615cfea24579dfc53c7d02731875d7
@@ -196,8 +196,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default,team=a}":
     altStatName: default_api_a0028da24b6e33e2243f95fcd65fb640
@@ -236,8 +236,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default,version=v1}":
     altStatName: default_api_63acdb7eb64af305282f9beb816b942a
@@ -276,8 +276,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default,version=v2}":
     altStatName: default_api_1f0afdb26e84988781a38d1ad741a50e
@@ -316,8 +316,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default}":
     altStatName: default_api
@@ -356,8 +356,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "db{kuma.io/protocol=tcp,kuma.io/zone=east,mesh=default}":
     altStatName: default_db_bf88089b9684673422875b4c511b1d04
@@ -396,8 +396,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "db{kuma.io/protocol=tcp,mesh=default}":
     altStatName: default_db_8a3ff6650b9260b2857b6e745030e2f8
@@ -436,8 +436,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "db{kuma.io/zone=east,mesh=default}":
     altStatName: default_db_ee4984f4b622f78e0fd9b32028eef272
@@ -476,8 +476,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "db{mesh=default}":
     altStatName: default_db
@@ -516,8 +516,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
 endpoints:
   "api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,team=a,version=v2}":
@@ -955,8 +955,8 @@ listeners:
     name: inbound:10.9.0.1:10001
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
 availableServices:
 - tags:

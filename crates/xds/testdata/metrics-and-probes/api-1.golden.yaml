@@ -303,8 +303,8 @@ listeners:
     perConnectionBufferLimitBytes: 16384
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "inbound:10.0.0.1:80":
     address:
@@ -548,8 +548,8 @@ listeners:
     name: inbound:10.0.0.1:80
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "inbound:10.0.0.1:9000":
     address:
@@ -603,8 +603,8 @@ listeners:
     perConnectionBufferLimitBytes: 16384
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
 routes:
   "inbound:10.0.0.1:5670":

@@ -276,8 +276,8 @@ listeners:
     name: inbound:10.0.0.1:5432
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "inbound:10.0.0.1:80":
     address:
@@ -698,8 +698,8 @@ listeners:
     name: inbound:10.0.0.1:80
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "outbound:127.0.0.1:9000":
     address:

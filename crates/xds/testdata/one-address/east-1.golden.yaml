@@ -38,8 +38,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}":
     altStatName: default_api_9fd4ea5572dca227041b10e25ce16472
@@ -78,8 +78,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{kuma.io/protocol=http,mesh=default}":
     altStatName: default_api_f4c4383285eb46ad6021403ac29e6862
@@ -118,8 +118,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{kuma.io/zone=east,mesh=default}":
     altStatName: default_api_ee4984f4b622f78e0fd9b32028eef272
@@ -158,8 +158,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default,version=v2}":
     altStatName: default_api_1f0afdb26e84988781a38d1ad741a50e
@@ -198,8 +198,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default}":
     altStatName: default_api
@@ -238,8 +238,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "web{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}":
     altStatName: default_web_9fd4ea5572dca227041b10e25ce16472
@@ -278,8 +278,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "web{kuma.io/protocol=http,mesh=default}":
     altStatName: default_web_f4c4383285eb46ad6021403ac29e6862
@@ -318,8 +318,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "web{kuma.io/zone=east,mesh=default}":
     altStatName: default_web_ee4984f4b622f78e0fd9b32028eef272
@@ -358,8 +358,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "web{mesh=default}":
     altStatName: default_web
@@ -398,8 +398,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
 endpoints:
   "api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}":
@@ -717,8 +717,8 @@ listeners:
     name: inbound:10.9.0.1:10001
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
 availableServices:
 - tags:

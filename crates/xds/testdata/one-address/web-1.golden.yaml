@@ -386,8 +386,8 @@ listeners:
     name: inbound:10.0.0.1:8080
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "outbound:127.0.0.1:9001":
     address:
@@ -603,7 +603,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
       - match:
           prefix: /
@@ -630,7 +630,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
 secrets:
 - identity_cert:secret:default

@@ -69,8 +69,8 @@ listeners:
     name: inbound:10.0.0.3:5432
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
 filters:
   "inbound:10.0.0.3:5432|envoy.filters.network.tcp_proxy":

@@ -421,8 +421,8 @@ listeners:
     name: inbound:10.0.0.1:8080
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "outbound:127.0.0.1:9001":
     address:
@@ -773,7 +773,7 @@ routes:
               typedConfig:
                 "@type": >-
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
-                updateFrequency: 2
+                updateFrequency: 5
           timeout: 0s
   "outbound:rpc":
     name: outbound:rpc

@@ -42,8 +42,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}":
     altStatName: default_API_9fd4ea5572dca227041b10e25ce16472
@@ -82,8 +82,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{kuma.io/protocol=http,mesh=default}":
     altStatName: default_API_f4c4383285eb46ad6021403ac29e6862
@@ -122,8 +122,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{kuma.io/zone=east,mesh=default}":
     altStatName: default_API_ee4984f4b622f78e0fd9b32028eef272
@@ -162,8 +162,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default,version=v1}":
     altStatName: default_api_a15e8de62533d5fe0ffc24a9f44139e9
@@ -202,8 +202,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default}":
     altStatName: default_API
@@ -242,8 +242,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
 endpoints:
   "api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1}":
@@ -527,8 +527,8 @@ listeners:
     name: inbound:10.9.0.1:10001
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
 availableServices:
 - tags:

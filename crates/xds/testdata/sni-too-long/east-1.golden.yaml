@@ -38,8 +38,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{kuma.io/zone=east,mesh=default}":
     altStatName: default_api_ee4984f4b622f78e0fd9b32028eef272
@@ -78,8 +78,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default,t0=xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx}":
     altStatName: default_api_a3121c9196a604729e0cf12228b81a2a
@@ -119,8 +119,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default,t1=xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx}":
     altStatName: default_api_bd07fcec5937181337d45d3a302c3259
@@ -160,8 +160,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default,t2=xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx}":
     altStatName: default_api_79a6d5089c49792d198d747154f9ebc4
@@ -201,8 +201,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default,t3=xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx}":
     altStatName: default_api_b506eeaaf99053a698d3ec8dfe645c35
@@ -242,8 +242,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default}":
     altStatName: default_api
@@ -282,8 +282,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "web{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}":
     altStatName: default_web_9fd4ea5572dca227041b10e25ce16472
@@ -322,8 +322,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "web{kuma.io/protocol=http,mesh=default}":
     altStatName: default_web_f4c4383285eb46ad6021403ac29e6862
@@ -362,8 +362,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "web{kuma.io/zone=east,mesh=default}":
     altStatName: default_web_ee4984f4b622f78e0fd9b32028eef272
@@ -402,8 +402,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "web{mesh=default}":
     altStatName: default_web
@@ -442,8 +442,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
 endpoints:
   "api{kuma.io/protocol=http,mesh=default}":
@@ -646,8 +646,8 @@ listeners:
     name: inbound:10.9.0.1:10001
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
 availableServices:
 - tags:

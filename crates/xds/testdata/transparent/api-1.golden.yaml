@@ -142,8 +142,8 @@ listeners:
     name: inbound:10.0.0.2:5432
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "inbound:10.0.0.2:8000":
     accessLog:
@@ -237,8 +237,8 @@ listeners:
     name: inbound:10.0.0.2:8000
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
 filters:
   "inbound:10.0.0.2:5432|envoy.filters.network.rbac":

@@ -38,8 +38,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   a640d66c467bd061c.any.8080.default.mzms:
     altStatName: default_MeshMultiZoneService_any_8080
@@ -78,8 +78,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{kuma.io/zone=east,mesh=default}":
     altStatName: default_api_ee4984f4b622f78e0fd9b32028eef272
@@ -118,8 +118,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "api{mesh=default}":
     altStatName: default_api
@@ -158,8 +158,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "db{kuma.io/zone=east,mesh=default}":
     altStatName: default_db_ee4984f4b622f78e0fd9b32028eef272
@@ -198,8 +198,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "db{mesh=default}":
     altStatName: default_db
@@ -238,8 +238,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "web{kuma.io/zone=east,mesh=default}":
     altStatName: default_web_ee4984f4b622f78e0fd9b32028eef272
@@ -278,8 +278,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "web{mesh=default}":
     altStatName: default_web
@@ -318,8 +318,8 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
 endpoints:
   a601e0c00295a9fbe.backend.8080.default.ms:
@@ -485,8 +485,8 @@ listeners:
     name: inbound:10.0.0.9:10001
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
 availableServices:
 - tags:

@@ -319,8 +319,8 @@ listeners:
     name: inbound:0.0.0.0:15006
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
     useOriginalDst: true
   "inbound:10.0.0.1:8080":
@@ -416,8 +416,8 @@ listeners:
     name: inbound:10.0.0.1:8080
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "inbound::::15006":
     address:
@@ -452,8 +452,8 @@ listeners:
     name: inbound::::15006
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
     useOriginalDst: true
   "outbound:127.0.0.1:15001":

@@ -308,8 +308,8 @@ listeners:
     name: inbound:0.0.0.0:15006
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
     useOriginalDst: true
   "inbound:10.0.0.2:8080":
@@ -405,8 +405,8 @@ listeners:
     name: inbound:10.0.0.2:8080
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "outbound:10.96.0.1:443":
     address:

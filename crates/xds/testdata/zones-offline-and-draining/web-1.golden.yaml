@@ -428,8 +428,8 @@ listeners:
     name: inbound:10.0.0.1:8080
     tcpKeepalive:
       keepaliveInterval: 30
-      keepaliveProbes: 4
-      keepaliveTime: 300
+      keepaliveProbes: 11
+      keepaliveTime: 30
     trafficDirection: INBOUND
   "outbound:127.0.0.1:9001":
     address:

@@ -102,7 +102,7 @@ serve_applications() {
     mkdir /run/mariadb
     mariadbd --no-defaults --user root --datadir /run/mariadb --socket /run/mariadb/socket \
         --skip-grant-tables --skip-name-resolve --skip-innodb --default-storage-engine MyISAM &
-    etcd --data-dir /run/etcd --listen-client-urls http://0.0.0.0:2379,http://0.0.0.0:2381 \
+    etcd --data-dir /run/etcd --listen-client-urls http://0.0.0.0:2379,http://0.0.0.0:2381,http://0.0.0.0:2383 \
         --advertise-client-urls http://etcd:2379 &
     for port in 8443 8444; do
         socat "OPENSSL-LISTEN:$port,fork,verify=0,cert=$WORK/server.crt,key=$WORK/server.key" TCP:127.0.0.1:8080 &

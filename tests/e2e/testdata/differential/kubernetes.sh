@@ -87,6 +87,8 @@ servers() {
     done
     service dual 'app: applications' '{name: http, port: 80, targetPort: 8443, appProtocol: http},
         {name: https, port: 443, targetPort: 8443, appProtocol: https}'
+    service etcd-dual 'app: applications' '{name: http, port: 80, targetPort: 2383, appProtocol: http},
+        {name: grpc, port: 2383, appProtocol: grpc}'
     service dns 'app: applications' '{name: udp, port: 53, protocol: UDP}, {name: tcp, port: 53}'
 
     local http='name: http, port: 80, targetPort: http, appProtocol: http'

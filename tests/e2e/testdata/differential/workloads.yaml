@@ -131,6 +131,11 @@
   call: etcdctl --endpoints etcd.$DOMAIN:2379 --dial-timeout 20s --command-timeout 20s put key value
   expect: OK
 
+- name: http-on-port-shared-with-grpc
+  only: kubernetes
+  call: http etcd-dual.$DOMAIN/version | grep -o etcdserver
+  expect: etcdserver
+
 - name: etcd-grpc-error
   call: etcdctl --endpoints etcd.$DOMAIN:2379 --dial-timeout 20s --command-timeout 20s get key --rev 9999999 |& tail -n 1
   expect: 'Error: etcdserver: mvcc: required revision is a future revision'
@@ -411,9 +416,12 @@
   call: await_timeout $OUTSIDE
   expect: noticed
   difference:
-    description: An application's TCP keepalive reaches only its proxy, which sends [its own probes](envoy-defaults.md#changed-defaults).
+    description: >-
+      An application's TCP keepalive reaches only its proxy, which sends [its own probes](envoy-defaults.md#changed-defaults). **Between
+      proxies, a network outage therefore closes TCP connections after about 30 s, and HTTP requests and streams after 7 to 10 s.** The server's
+      end stays open for up to 30 s after the outage.
     output: waiting
-    remedy: Use the protocol's own timeouts or pings, or exclude the destination.
+    remedy: Use the protocol's own timeouts or pings and have clients reconnect, or exclude the destination.
     remedied: await_timeout $EXCLUDED
 
 - name: shared-connections

@@ -98,3 +98,29 @@ fn rejects_labels_that_keep_a_resource_from_syncing() {
     let error = validate(&Role::Global, &large).unwrap_err().to_string();
     assert!(error.contains("at most 1024"), "{error}");
 }
+
+#[test]
+fn connected_proxy_manages_its_dataplane() {
+    let owner = Owner::zone("east");
+    let subscription = DiscoverySubscription {
+        connect_time: Some("2026-01-01T00:00:00Z".to_owned()),
+        ..DiscoverySubscription::default()
+    };
+    let insight = DataplaneInsight { subscriptions: vec![subscription], mtls: None };
+    let key = web().document().key();
+    let insight =
+        east().draft(key.mesh(), key.name(), &insight).unwrap().to_resource(owner.clone());
+    let snapshot = testing::snapshot([default_mesh(), web().resource(owner, 2), insight]);
+    let apply = |dataplane: Builder<_>| put(&snapshot, &east(), dataplane.document());
+
+    assert!(apply(web()).unwrap().warnings.is_empty());
+    for changed in [web().tag("version", "v9"), web().label("team", "shop")] {
+        let message = apply(changed).unwrap_err().to_string();
+        assert!(message.contains("is managed by its connected proxy"), "{message}");
+    }
+
+    let evicting = apply(web().tag("kuma.io/service", "other")).unwrap();
+    assert!(evicting.warnings[0].contains("it is evicted"));
+    let deletion = admission(&snapshot, &east()).delete(&key, None).unwrap();
+    assert!(deletion.warnings[0].contains("will register again"));
+}

@@ -78,6 +78,63 @@ async fn mesh_that_skips_default_retries_sends_get_once() {
     assert_eq!(std::iter::from_fn(|| requests.try_recv().ok()).flatten().count(), 1);
 }
 
+fn retry_policy(update_frequency: u32) -> String {
+    format!(
+        "type: MeshRetry\nname: all\nmesh: default\nspec: {{to: [{{targetRef: {{kind: Mesh}}, default: \
+         {{http: {{numRetries: 5, hostSelection: [{{predicate: OmitPreviousPriorities, \
+         updateFrequency: {update_frequency}}}]}}}}}}]}}\n"
+    )
+}
+
+/// Fails four attempts of a request. During the one at `index`, the caller gets a new cluster with one priority less.
+async fn replace_cluster_between_retries(update_frequency: u32, index: usize) {
+    let hosts = [host(), host(), host()];
+    let first = TcpListener::bind((hosts[1].as_str(), 18080)).await.unwrap();
+    let second = TcpListener::bind((hosts[2].as_str(), 18080)).await.unwrap();
+    let (plane, _envoys) = start(&hosts).await;
+
+    let retry = retry_policy(update_frequency);
+    let others = [web(&hosts[0]), api("api-1", &hosts[1])].join("---\n");
+    let update = async |version: u64, labels: &str| {
+        let instance = format!("{}labels: {labels}\n", api("api-2", &hosts[2]));
+        let timeout = super::timeouts(&format!("{{connectionTimeout: {version}0s}}"));
+        plane.set(state(version, "east", &[MESH, ALLOW, &retry, &timeout, &others, &instance]));
+        plane.wait_converged(&["default.web-1"]).await;
+    };
+    update(2, "{higuma.io/silent: 'true'}").await;
+
+    let application = async {
+        for (attempt, status) in [503, 503, 503, 503, 200].into_iter().enumerate() {
+            let accepted = tokio::select! {
+                accepted = first.accept() => accepted,
+                accepted = second.accept() => accepted,
+            };
+            let (mut socket, _) = accepted.unwrap();
+            read_head(&mut socket).await.unwrap();
+            if attempt == index {
+                update(3, "{}").await;
+            }
+
+            let response =
+                format!("HTTP/1.1 {status} \r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+            socket.write_all(response.as_bytes()).await.unwrap();
+        }
+    };
+    let mut client = Client::connect(&hosts[0], 9001).await;
+    let both = async { tokio::join!(client.get(), application) };
+    let ((status, _), ()) = tokio::time::timeout(super::TIMEOUT, both).await.unwrap();
+    assert_eq!(status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retries_continue_with_fewer_priorities() {
+    for update_frequency in [1, 2] {
+        for index in [1, 2] {
+            replace_cluster_between_retries(update_frequency, index).await;
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retries_get_when_instance_is_unresponsive() {
     let (hosts, mut applications) = ([host(), host(), host()], JoinSet::new());

@@ -608,3 +608,53 @@ async fn direct_access_to_a_local_address_does_not_loop() -> Result<()> {
     assert_eq!(opened.await?, 1);
     lab.finish()
 }
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn connection_survives_a_short_outage_and_closes_at_both_ends_after_a_long_one()
+    -> Result<()> {
+        /// Longer than the probes of an HTTP connection take.
+        const SHORT_OUTAGE: Duration = Duration::from_secs(15);
+
+        require!(Namespaces, Binary("nft"), Binary("dig"));
+        let database = Workload::new("db").tag("kuma.io/protocol", "tcp").without_app();
+        let topology = Topology::new()
+            .zone("solo", 1)
+            .manifests(&[MTLS_MESH, ALLOW_ALL])
+            .workload("solo", Workload::new("web").transparent())
+            .workload("solo", database.transparent());
+        let lab = Lab::namespaces(topology).await?;
+
+        let listener = lab.network("db")?.endpoint(([0, 0, 0, 0], 8080)).listen()?;
+        wait_eq("the endpoints", 1, async || {
+            let stats = lab.envoy_stats("web", "^cluster.db.membership_healthy$").await?;
+            Ok(stats.values().sum::<u64>())
+        })
+        .await?;
+        let address = resolve(&lab, "web", "db.mesh").await?;
+        let mut client = lab.network("web")?.endpoint((address, 80)).connect().await?;
+        client.write_u8(1).await?;
+
+        // The agent's health checks send nothing.
+        let mut server = loop {
+            let (mut server, _) = listener.accept().await?;
+            if server.read_u8().await.is_ok() {
+                break server;
+            }
+        };
+
+        lab.partition("web", "db")?;
+        ensure!(timeout(SHORT_OUTAGE, client.read_u8()).await.is_err(), "the connection closed");
+        lab.heal()?;
+        server.write_u8(2).await?;
+        assert_eq!(timeout(HANG_TIMEOUT, client.read_u8()).await??, 2);
+
+        lab.partition("web", "db")?;
+        ensure!(timeout(HANG_TIMEOUT, client.read_u8()).await?.is_err());
+        lab.heal()?;
+        ensure!(timeout(HANG_TIMEOUT, server.read_u8()).await?.is_err());
+        lab.finish()
+    }
+}
