@@ -20,14 +20,7 @@ impl Admission<'_> {
         if !key.kind().is_proxy() {
             self.check_not_imported(key)?;
         }
-
-        let mut admitted = self.delete_imported(key, precondition)?;
-        if self.connected_proxy(key).is_some() {
-            admitted.warnings.push(format!(
-                "the proxy of {key} is connected, and will register again: stop it, or revoke its credential"
-            ));
-        }
-        Ok(admitted)
+        self.delete_imported(key, precondition)
     }
 
     /// Admits the deletion of a resource whose Kubernetes object is gone.

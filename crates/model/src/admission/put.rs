@@ -50,17 +50,11 @@ impl Admission<'_> {
         }
 
         let mut admitted = self.admit(document, precondition, pending)?;
-        let Some(transaction) = &mut admitted.transaction else { return Ok(admitted) };
-        transaction.checks.extend(checks);
-        dedup(&mut transaction.checks);
-
-        if let Some(Operation::Put(draft)) = transaction.operations.first()
-            && draft.key.kind().is_proxy()
-        {
-            let wanted = draft.to_resource(self.role.owner());
-            admitted.warnings.extend(self.check_not_connected(&wanted)?);
+        if let Some(transaction) = &mut admitted.transaction {
+            transaction.checks.extend(checks);
+            dedup(&mut transaction.checks);
         }
-        Ok(admitted)
+        self.check_not_connected(admitted)
     }
 
     /// Keeps traffic away from a proxy that an operator writes, until it connects and listens.

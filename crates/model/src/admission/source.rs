@@ -7,6 +7,7 @@ use super::authorize::check_hash_tables;
 use super::{Admission, AdmittedChange, Principal, Rejection, Role};
 use crate::quota::Quotas;
 use crate::spec::{Dataplane, DataplaneInsight};
+use crate::transaction::Operation;
 use crate::violation::{Violations, path};
 use crate::{
     Author, Check, Document, Key, Kind, Labels, Resource, SYSTEM_NAMESPACES, Snapshot, labels,
@@ -43,13 +44,31 @@ fn own_labels(proxy: &Resource) -> impl Iterator<Item = (&String, &String)> {
     proxy.labels.iter().filter(|(name, _)| !name.starts_with("higuma.io/"))
 }
 
+fn as_dataplane(proxy: &Resource) -> Option<Dataplane> {
+    if proxy.key.kind() == Kind::Dataplane { proxy.decode().ok() } else { None }
+}
+
 /// Returns the services of a Dataplane, or none for another kind of proxy.
 fn services(proxy: &Resource) -> BTreeSet<String> {
-    if proxy.key.kind() != Kind::Dataplane {
-        return BTreeSet::new();
-    }
-    let Ok(dataplane) = proxy.decode::<Dataplane>() else { return BTreeSet::new() };
+    let Some(dataplane) = as_dataplane(proxy) else { return BTreeSet::new() };
     dataplane.services().map(str::to_owned).collect()
+}
+
+/// Returns whether a stored proxy differs only in the addresses at which its agent has found the application.
+fn is_registered_as(wanted: &Resource, stored: &Resource) -> bool {
+    if !own_labels(wanted).eq(own_labels(stored)) {
+        return false;
+    }
+    let Some(mut dataplane) = as_dataplane(wanted) else { return wanted.spec == stored.spec };
+    let Some(registered) = as_dataplane(stored) else { return false };
+
+    let inbounds = dataplane.networking.inbound.iter_mut();
+    for (inbound, known) in inbounds.zip(&registered.networking.inbound) {
+        if inbound.service_address.is_empty() {
+            inbound.service_address.clone_from(&known.service_address);
+        }
+    }
+    dataplane == registered
 }
 
 fn takes_over(labels: &Labels) -> bool {
@@ -121,6 +140,23 @@ impl Resource {
     }
 }
 
+impl Snapshot {
+    /// Returns the stored resource of a proxy that has an open stream.
+    pub(crate) fn connected_proxy(&self, key: &Key) -> Option<&Resource> {
+        let stored = self.get(key)?;
+        let is_connected = if key.kind() == Kind::Dataplane {
+            let insight = Key::new(Kind::DataplaneInsight, key.mesh(), key.name());
+            self.get(&insight)?.decode::<DataplaneInsight>().ok()?.is_online()
+        } else {
+            // Ingresses and egresses have no insights.
+            key.kind().is_zone_proxy()
+                && stored.labels.contains_key(labels::CREDENTIAL)
+                && !stored.is_silent()
+        };
+        is_connected.then_some(stored)
+    }
+}
+
 impl Role {
     /// Applies the rules for a user's document that need no state, and returns its warnings.
     ///
@@ -182,43 +218,27 @@ impl Admission<'_> {
         Ok(cluster_keys(self.snapshot).next().map(|_| self.unchanged_check(&key)))
     }
 
-    /// Rejects a change that a connected proxy would undo at once. A Dataplane of other services is admitted with a
-    /// warning, because it evicts a proxy whose credential does not cover those.
+    /// Rejects a change that a connected proxy would undo at once. A Dataplane of other services is admitted,
+    /// because it evicts a proxy whose credential does not cover those.
     pub(super) fn check_not_connected(
         &self,
-        wanted: &Resource,
-    ) -> Result<Option<String>, Rejection> {
+        mut admitted: AdmittedChange,
+    ) -> Result<AdmittedChange, Rejection> {
+        let operation = admitted.transaction.as_ref().and_then(|write| write.operations.first());
+        let Some(Operation::Put(draft)) = operation else { return Ok(admitted) };
+        let Some(stored) = self.snapshot.connected_proxy(&draft.key) else { return Ok(admitted) };
+        let wanted = draft.to_resource(self.role.owner());
         let key = &wanted.key;
-        let Some(stored) = self.connected_proxy(key) else { return Ok(None) };
-        if wanted.spec == stored.spec && own_labels(wanted).eq(own_labels(stored)) {
-            return Ok(None);
-        }
 
-        if services(wanted) != services(stored) {
-            return Ok(Some(format!(
-                "the proxy of {key} is connected: it is evicted if its credential does not cover \
-                 these services, and otherwise undoes this change"
-            )));
+        if is_registered_as(&wanted, stored) {
+            admitted.transaction = None;
+        } else if services(&wanted) == services(stored) {
+            let detail = format!(
+                "{key} is managed by its connected proxy: change that proxy's file or flags, and restart it"
+            );
+            return Err(Rejection::ReadOnly { detail });
         }
-        let detail = format!(
-            "{key} is managed by its connected proxy: change that proxy's file or flags, and restart it"
-        );
-        Err(Rejection::ReadOnly { detail })
-    }
-
-    /// Returns the stored resource of a proxy that has an open stream.
-    pub(super) fn connected_proxy(&self, key: &Key) -> Option<&Resource> {
-        let stored = self.snapshot.get(key)?;
-        let is_connected = if key.kind() == Kind::Dataplane {
-            let insight = Key::new(Kind::DataplaneInsight, key.mesh(), key.name());
-            self.snapshot.get(&insight)?.decode::<DataplaneInsight>().ok()?.is_online()
-        } else {
-            // Ingresses and egresses have no insights.
-            key.kind().is_zone_proxy()
-                && stored.labels.contains_key(labels::CREDENTIAL)
-                && !stored.is_silent()
-        };
-        is_connected.then_some(stored)
+        Ok(admitted)
     }
 
     pub(super) fn check_not_imported(&self, key: &Key) -> Result<(), Rejection> {

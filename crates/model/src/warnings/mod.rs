@@ -85,9 +85,25 @@ fn warnings(
     let deleted = externals.filter(|key| after.get(key).is_none()).take(MAX_LINES);
     lines.extend(deleted.filter_map(|key| intercepted_server_warning(before, after, key)));
 
+    // Deleting a Zone also deletes the global's copies of its proxies.
+    if changed.keys().all(|key| key.kind() != Kind::Zone) {
+        let connected = changed.keys().filter(|key| before.connected_proxy(key).is_some());
+        lines.extend(connected.take(MAX_LINES).map(|key| connected_proxy_warning(after, key)));
+    }
+
     let zones = changed.keys().filter(|key| key.kind() == Kind::Zone);
     lines.extend(zones.filter_map(|key| lifted_restriction_warning(before, after, key)));
     lines
+}
+
+/// Warns that a connected proxy restores its resource after a deletion, or a change of its services.
+fn connected_proxy_warning(after: &Snapshot, key: &Key) -> String {
+    let outcome = if after.get(key).is_some() {
+        "undoes this change if its credential covers these services"
+    } else {
+        "will register again"
+    };
+    format!("the proxy of {key} is connected, and {outcome}: stop it, or revoke its credential")
 }
 
 /// Warns about deleting a service whose outbounds also carry the calls to its server's own address. Those drain without

@@ -93,6 +93,25 @@ async fn assert_cache_ignored(lab: &Lab) -> Result<()> {
 }
 
 #[tokio::test]
+async fn dataplane_of_a_connected_proxy_cannot_be_changed() -> Result<()> {
+    let lab = create(1).await?;
+    lab.up().await?;
+    wait_traffic(&lab).await?;
+
+    let manifest = read(&lab, "proxies/web.yaml")?;
+    lab.cli("apply --yes -f -").stdin(&manifest).prints("unchanged").await?;
+
+    let mut changed: Value = serde_json::from_str(&manifest)?;
+    changed["networking"]["inbound"][0]["health"] = json!({"ready": false});
+    let apply = lab.cli("apply --yes --wait -f -").stdin(&changed.to_string());
+    apply.fails(1, "is managed by its connected proxy").await?;
+
+    let deletion = lab.cli("delete dataplane web --yes").ok().await?;
+    deletion.assert_stderr("will register again");
+    lab.finish()
+}
+
+#[tokio::test]
 async fn token_rotation_fails_no_request() -> Result<()> {
     let lab = create(1).await?;
     lab.up().await?;

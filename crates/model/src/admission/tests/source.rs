@@ -110,17 +110,20 @@ fn connected_proxy_manages_its_dataplane() {
     let key = web().document().key();
     let insight =
         east().draft(key.mesh(), key.name(), &insight).unwrap().to_resource(owner.clone());
-    let snapshot = testing::snapshot([default_mesh(), web().resource(owner, 2), insight]);
+    let registered =
+        admission(&testing::snapshot([default_mesh()]), &east()).register(web().document());
+    let registered = draft(&registered.unwrap()).to_resource(owner);
+    let snapshot = testing::snapshot([default_mesh(), registered, insight]);
     let apply = |dataplane: Builder<_>| put(&snapshot, &east(), dataplane.document());
 
-    assert!(apply(web()).unwrap().warnings.is_empty());
+    let mut without_address = web().document();
+    without_address.spec["networking"]["inbound"][0]["serviceAddress"] = "".into();
+    assert_eq!(put(&snapshot, &east(), without_address).unwrap().transaction, None);
+
     for changed in [web().tag("version", "v9"), web().label("team", "shop")] {
         let message = apply(changed).unwrap_err().to_string();
         assert!(message.contains("is managed by its connected proxy"), "{message}");
     }
 
-    let evicting = apply(web().tag("kuma.io/service", "other")).unwrap();
-    assert!(evicting.warnings[0].contains("it is evicted"));
-    let deletion = admission(&snapshot, &east()).delete(&key, None).unwrap();
-    assert!(deletion.warnings[0].contains("will register again"));
+    assert!(apply(web().tag("kuma.io/service", "other")).unwrap().transaction.is_some());
 }

@@ -16,6 +16,13 @@ fn dataplane(name: &str, address: &str) -> Value {
     json!({"type": "Dataplane", "mesh": "shop", "name": name, "networking": {"address": address, "inbound": inbound}})
 }
 
+/// Returns a Dataplane of Higuma that gets calls without a connected proxy.
+fn serving_dataplane() -> String {
+    let mut manifest = dataplane("new", "192.0.2.2");
+    manifest["labels"] = json!({"higuma.io/starting": "false"});
+    manifest.to_string()
+}
+
 /// Returns a standalone zone that has imported a Kuma with one proxy.
 async fn imported(flags: &str) -> Result<(Lab, FakeKuma)> {
     let lab = Lab::loopback(Topology::new().zone("east", 1).manifests(&[])).await?;
@@ -73,7 +80,7 @@ async fn bad_responses_delete_nothing_and_abort_restores_kuma() -> Result<()> {
     let (lab, kuma) = imported("--keep-tokens").await?;
     let (url, higuma, api) = (kuma.url("east")?, lab.rest("east")?, kuma.api("east")?);
     let status = || lab.cli(&format!("migrate status {KUMA_FLAGS} --timeout 2s"));
-    lab.cli("apply -f -").stdin(&dataplane("new", "192.0.2.2").to_string()).ok().await?;
+    lab.cli("apply -f -").stdin(&serving_dataplane()).ok().await?;
     lab.cli(&format!("migrate start {url}")).fails(1, "--kuma-ca-file").await?;
     lab.cli(&format!("migrate start {url} --kuma-ca-file kuma/https.pem"))
         .fails(1, "--kuma-token-file")
@@ -186,7 +193,7 @@ async fn empty_list_neither_overwrites_a_dataplane_nor_allows_another_url() -> R
     rounds(&kuma).await?;
 
     kuma.send("east", "PUT", path, &dataplane("higuma-new", "192.0.2.3")).await?;
-    lab.cli("apply -f -").stdin(&dataplane("new", "192.0.2.2").to_string()).ok().await?;
+    lab.cli("apply -f -").stdin(&serving_dataplane()).ok().await?;
     rounds(&kuma).await?;
     assert_eq!(api.get(path).await?.json()?["networking"]["address"], "192.0.2.3");
     assert_contains(&lab.log("east")?, "Kuma has another");
@@ -316,7 +323,7 @@ async fn importing_again_applies_changes_deletions_and_revocations() -> Result<(
     }
     lab.cli("migrate finish").fails(1, "lost its state").await?;
     kuma.send("east", "PUT", "/meshes/shop", &mesh).await?;
-    lab.cli("apply -f -").stdin(&dataplane("new", "192.0.2.2").to_string()).ok().await?;
+    lab.cli("apply -f -").stdin(&serving_dataplane()).ok().await?;
     status().ok().await?;
     // A standalone zone is its own global control plane.
     lab.cli(&format!("migrate finish --kuma-global {url} {KUMA_FLAGS}")).ok().await?;
