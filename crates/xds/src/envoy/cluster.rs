@@ -53,10 +53,8 @@ const SERVERS_SEPARATOR: char = '@';
 const SOCKET_MATCH_NAMESPACE: &str = "envoy.transport_socket_match";
 
 fn keepalive(plan: &ClusterPlan) -> Keepalive {
-    if plan.probes_peers && plan.http.is_some() {
-        Keepalive::HTTP_INSTANCE
-    } else if plan.probes_peers {
-        Keepalive::TCP_INSTANCE
+    if plan.probes_peers {
+        Keepalive::INSTANCE
     } else if is_application(plan) {
         Keepalive::SLOW
     } else {

@@ -127,10 +127,8 @@ pub(super) struct Keepalive {
 }
 
 impl Keepalive {
-    /// For HTTP connections to the instances of a service, whose requests can be retried elsewhere.
-    pub(super) const HTTP_INSTANCE: Self = Self { idle_seconds: 5, interval_seconds: 1, probes: 6 };
-    /// For TCP connections to them. Their callers' own probes reach only the proxy, and may be waiting for a dead host.
-    pub(super) const TCP_INSTANCE: Self = Self { idle_seconds: 5, interval_seconds: 2, probes: 15 };
+    /// For the instances of a service. A caller's own probes reach only the proxy, and it may be waiting for a dead host.
+    pub(super) const INSTANCE: Self = Self { idle_seconds: 5, interval_seconds: 2, probes: 15 };
     /// For clients, and for servers outside the mesh. It keeps a connection open through a NAT gateway. After an
     /// outage, it soon finds that the peer has given up, so that a database can release that session's locks.
     pub(super) const PEER: Self = Self { idle_seconds: 30, interval_seconds: 30, probes: 11 };

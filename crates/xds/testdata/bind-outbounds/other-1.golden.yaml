@@ -55,8 +55,8 @@ clusters:
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "application|10.0.0.4:8081|tcp":
     altStatName: localhost_8081

@@ -80,8 +80,8 @@ clusters:
               anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   api|63acdb7eb64af305282f9beb816b942a:
     altStatName: api_63acdb7eb64af305282f9beb816b942a
@@ -165,8 +165,8 @@ clusters:
               anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "application|10.0.0.1:8081|http":
     altStatName: localhost_8081
@@ -284,8 +284,8 @@ clusters:
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   gone:
     circuitBreakers:
@@ -368,8 +368,8 @@ clusters:
               anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
 endpoints:
   api:

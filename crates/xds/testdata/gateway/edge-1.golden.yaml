@@ -81,8 +81,8 @@ clusters:
               anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
 endpoints:
   api|63acdb7eb64af305282f9beb816b942a:

@@ -78,8 +78,8 @@ clusters:
               anyMatch: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "application|10.0.0.1:8080|tcp":
     altStatName: localhost_8080
@@ -232,8 +232,8 @@ clusters:
             enableTrailers: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 1
-        keepaliveProbes: 6
+        keepaliveInterval: 2
+        keepaliveProbes: 15
         keepaliveTime: 5
   "outbound:passthrough:ipv4":
     altStatName: outbound_passthrough_ipv4

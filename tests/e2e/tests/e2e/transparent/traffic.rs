@@ -615,8 +615,7 @@ mod long {
     #[tokio::test]
     async fn connection_survives_a_short_outage_and_closes_at_both_ends_after_a_long_one()
     -> Result<()> {
-        /// Longer than the probes of an HTTP connection take.
-        const SHORT_OUTAGE: Duration = Duration::from_secs(15);
+        const SHORT_OUTAGE: Duration = Duration::from_secs(20);
 
         require!(Namespaces, Binary("nft"), Binary("dig"));
         let database = Workload::new("db").tag("kuma.io/protocol", "tcp").without_app();
@@ -645,12 +644,16 @@ mod long {
             }
         };
 
+        // The reply acknowledges the caller's data, so only its probes can close the connection.
+        server.write_u8(2).await?;
+        client.read_u8().await?;
         lab.partition("web", "db")?;
         ensure!(timeout(SHORT_OUTAGE, client.read_u8()).await.is_err(), "the connection closed");
         lab.heal()?;
-        server.write_u8(2).await?;
-        assert_eq!(timeout(HANG_TIMEOUT, client.read_u8()).await??, 2);
 
+        // This does the same for the server.
+        client.write_u8(3).await?;
+        assert_eq!(timeout(HANG_TIMEOUT, server.read_u8()).await??, 3);
         lab.partition("web", "db")?;
         ensure!(timeout(HANG_TIMEOUT, client.read_u8()).await?.is_err());
         lab.heal()?;
