@@ -19,7 +19,7 @@ use crate::cluster::Cluster;
 use crate::conflicts::PortConflict;
 use crate::objects::{
     ALLOWED_SERVICES, EndpointState, INJECTION_LABEL, PROTOCOLS, Pod, SERVICE_NAME, Service,
-    protocol,
+    ServicePort, protocol,
 };
 use crate::placement::Placement;
 use crate::rollout::{awaits_replacement, published_services};
@@ -541,7 +541,7 @@ impl Builder<'_> {
             match own.protocol {
                 "http" => http1_ports.insert(own.port),
                 "http2" | "grpc" => http2_ports.insert(own.port),
-                _ if self.is_opaque(own) => mixed_ports.insert(own.port),
+                _ if self.is_opaque(own, exposed) => mixed_ports.insert(own.port),
                 _ => continue,
             };
         }
@@ -552,7 +552,7 @@ impl Builder<'_> {
                 let service = own.tags.get(SERVICE_TAG).map_or("", String::as_str);
                 self.problems.push(format!(
                     "HTTP policies do not apply to {service}, because another Service port leads to port {} with \
-                     another protocol: if it has the same, give it the same appProtocol",
+                     another appProtocol or none: give them all the same",
                     own.port
                 ));
                 own.protocol = "tcp";
@@ -560,13 +560,22 @@ impl Builder<'_> {
         }
     }
 
-    fn is_opaque(&self, own: &Exposed) -> bool {
-        let Some(name) = own.tags.get(SERVICE_NAME_TAG) else { return false };
-        let Some(service) = self.cluster.services.get(&self.identity.namespace, name) else {
-            return false;
-        };
-        let number = own.tags.get(SERVICE_PORT_TAG).and_then(|number| number.parse().ok());
-        service.ports.iter().any(|port| port.is_opaque && Some(port.port) == number)
+    /// Returns whether a Service port may carry something else than the HTTP of those that share its target.
+    fn is_opaque(&self, own: &Exposed, all: &[Exposed]) -> bool {
+        let Some(port) = self.service_port(own) else { return false };
+        if port.is_declared {
+            return port.protocol == "tcp";
+        }
+
+        let siblings = all.iter().filter(|other| other.port == own.port && other.protocol != "tcp");
+        !siblings.filter_map(|other| self.service_port(other)).any(|other| port.resembles(other))
+    }
+
+    fn service_port(&self, own: &Exposed) -> Option<&ServicePort> {
+        let name = own.tags.get(SERVICE_NAME_TAG)?;
+        let number: u16 = own.tags.get(SERVICE_PORT_TAG)?.parse().ok()?;
+        let service = self.cluster.services.get(&self.identity.namespace, name)?;
+        service.ports.iter().find(|port| port.port == number)
     }
 
     fn inbound(&self, own: &Exposed, all: &[Exposed]) -> Value {

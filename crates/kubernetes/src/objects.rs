@@ -262,8 +262,15 @@ pub(crate) struct ServicePort {
     pub(crate) node_port: Option<u16>,
     /// A value of `kuma.io/protocol`.
     pub(crate) protocol: &'static str,
-    /// Whether an HTTP listener would fail its calls, because it declares another protocol or seems to carry TLS.
-    pub(crate) is_opaque: bool,
+    /// Whether it states a protocol. If not, that is TCP.
+    pub(crate) is_declared: bool,
+}
+
+impl ServicePort {
+    /// Returns whether two ports with the same target seem to be the same, as in a Service and its headless twin.
+    pub(crate) fn resembles(&self, other: &Self) -> bool {
+        self.port == other.port || (!self.name.is_empty() && self.name == other.name)
+    }
 }
 
 /// The values of `kuma.io/protocol`, from the least to the most specific.
@@ -275,11 +282,6 @@ pub(crate) fn protocol(name: &str) -> Option<&'static str> {
         "kubernetes.io/ws" => Some("http"),
         name => PROTOCOLS.into_iter().find(|known| *known == name),
     }
-}
-
-/// Returns whether a port's name or number is one that is usual for TLS.
-fn suggests_tls(name: &str, number: u16) -> bool {
-    matches!(number, 443 | 8443) || name.split('-').any(|word| matches!(word, "https" | "tls"))
 }
 
 /// Returns the fields and annotations of a Service that affect routing in Kubernetes, but not in the mesh.
@@ -351,7 +353,7 @@ impl Retained for Service {
                 target: entry["targetPort"].clone(),
                 node_port: port(&entry["nodePort"]),
                 protocol: declared,
-                is_opaque: declared == "tcp" && (is_declared || suggests_tls(name, number)),
+                is_declared,
             })
         });
         let external = &data["status"]["loadBalancer"]["ingress"][0];

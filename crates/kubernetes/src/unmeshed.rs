@@ -85,6 +85,8 @@ fn unmeshed_protocol(
     }
 
     match stored {
+        // A port that gains the protocol `tcp` had that one before, by default.
+        _ if port.is_declared && port.protocol == "tcp" => port.protocol.to_owned(),
         Some(stored)
             if !stored.meshes.is_empty()
                 && stored.declared_protocol.as_deref() == Some(port.protocol) =>

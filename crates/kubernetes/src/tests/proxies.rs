@@ -68,7 +68,7 @@ fn port_is_tcp_if_its_services_need_different_listeners() {
         json!({"port": 80, "appProtocol": "https"}),
         json!({"port": 80, "appProtocol": "tcp"}),
         json!({"port": 80, "appProtocol": "grpc"}),
-        json!({"port": 80, "name": "web-tls"}),
+        json!({"port": 2379, "name": "grpc"}),
         json!({"port": 443}),
     ];
     for mut port in ports {

@@ -78,12 +78,12 @@ fn endpoints_are_listed_from_the_first_proxy_until_the_host_name_expires() {
 fn shared_port_keeps_its_protocol_while_its_service_leaves() {
     for (own, sibling, shared) in [("http", "https", "tcp"), ("", "http", "http")] {
         let cluster = |own: &str, pods: &[Value]| {
-            let mut dual = service();
-            let ports = dual["spec"]["ports"].as_array_mut().unwrap();
-            ports[0]["appProtocol"] = own.into();
-            ports
-                .push(json!({"name": "b", "port": 81, "targetPort": 8080, "appProtocol": sibling}));
-            Cluster { services: table(&[dual]), ..mixed_cluster(pods) }
+            let mut api = service();
+            api["spec"]["ports"][0]["appProtocol"] = own.into();
+            let mut twin = service();
+            twin["metadata"]["name"] = "twin".into();
+            twin["spec"]["ports"][0]["appProtocol"] = sibling.into();
+            Cluster { services: table(&[api, twin]), ..mixed_cluster(pods) }
         };
 
         let mixed = cluster(own, &[pod(), plain_pod()]);
@@ -98,8 +98,10 @@ fn shared_port_keeps_its_protocol_while_its_service_leaves() {
         let left = cluster_service(&mut desired, &cluster(own, &[plain_pod()]), &store);
         assert_eq!(unmeshed(&left)["protocol"], shared);
 
-        let changed = cluster_service(&mut desired, &cluster("http2", &[plain_pod()]), &store);
-        assert_eq!(unmeshed(&changed)["protocol"], "http2");
+        for declared in ["http2", "tcp"] {
+            let changed = cluster_service(&mut desired, &cluster(declared, &[plain_pod()]), &store);
+            assert_eq!(unmeshed(&changed)["protocol"], declared);
+        }
     }
 }
 

@@ -678,6 +678,20 @@ fn warns_about_an_update_frequency_that_is_raised() {
 }
 
 #[test]
+fn route_cannot_raise_the_number_of_retries() {
+    let modifier = json!({"set": [{"name": "x-envoy-max-retries", "value": "20"}]});
+    let filter = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": modifier});
+    let matches = json!([{"path": {"type": "PathPrefix", "value": "/"}}]);
+    let rule = json!({"matches": matches, "default": {"filters": [filter]}});
+    let to = json!({"targetRef": {"kind": "MeshService", "name": "api"}, "rules": [rule]});
+    let route =
+        json!({"type": "MeshHTTPRoute", "mesh": "default", "name": "api", "spec": {"to": [to]}});
+
+    let violations = check(&Document::parse(route).unwrap(), true).unwrap_err();
+    assert!(format!("{violations:?}").contains("is reserved"), "{violations:?}");
+}
+
+#[test]
 fn warns_that_kafka_is_proxied_as_tcp() {
     let tags = json!({"kuma.io/service": "web", "kuma.io/protocol": "kafka"});
     let document = merge(inbound(), json!({"tags": tags}));

@@ -123,10 +123,16 @@ pub(crate) fn is_header_name(text: &str) -> bool {
     (1..=MAX_NAME_BYTES).contains(&text.len()) && text.bytes().all(is_valid)
 }
 
+/// Envoy obeys these if a route sets them. More retries than a policy states can crash it, and statistics are never freed.
+const RESERVED_HEADERS: [&str; 2] = ["x-envoy-max-retries", "x-envoy-upstream-alt-stat-name"];
+
 /// Checks the name of a header that a route adds or removes.
 pub(crate) fn mutable_header(text: &str) -> Result<(), String> {
     if text.starts_with(':') || text.eq_ignore_ascii_case("host") {
         return Err("cannot be modified as a header: rewrite the host or path instead".to_owned());
+    }
+    if RESERVED_HEADERS.iter().any(|name| text.eq_ignore_ascii_case(name)) {
+        return Err("is reserved, because it would override a limit of the proxy".to_owned());
     }
     is_header_name(text).then_some(()).ok_or_else(|| "must be a header name".to_owned())
 }

@@ -120,8 +120,9 @@ fn bind_config(plan: &ClusterPlan) -> Option<core::BindConfig> {
     });
     let mut config = core::BindConfig { source_address, ..Default::default() };
 
-    // Any option replaces those of the agent's bootstrap, which give up on a silent peer after 15 s. Envoy sets this one anyway.
-    if plan.is_passthrough && plan.source.is_none() {
+    // Any option replaces those of the agent's bootstrap, with which the kernel soon gives up on a peer, and also
+    // on the unsent data of a closed socket. Envoy sets this one anyway.
+    if plan.is_passthrough || is_application(plan) {
         config.socket_options.push(core::SocketOption {
             level: IPPROTO_TCP,
             name: TCP_NODELAY,

@@ -27,6 +27,11 @@ clusters:
                 portValue: 8081
     name: application|10.0.0.1:8081|tcp
     type: STATIC
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
@@ -62,6 +67,11 @@ clusters:
         explicitHttpConfig:
           httpProtocolOptions:
             enableTrailers: true
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
@@ -97,6 +107,11 @@ clusters:
         explicitHttpConfig:
           httpProtocolOptions:
             enableTrailers: true
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30

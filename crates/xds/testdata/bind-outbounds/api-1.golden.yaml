@@ -113,6 +113,11 @@ clusters:
         explicitHttpConfig:
           httpProtocolOptions:
             enableTrailers: true
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
@@ -148,6 +153,11 @@ clusters:
         explicitHttpConfig:
           httpProtocolOptions:
             enableTrailers: true
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
@@ -173,6 +183,11 @@ clusters:
                 portValue: 8101
     name: application|10.0.0.2:8101|tcp
     type: STATIC
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30

@@ -29,6 +29,11 @@ clusters:
         explicitHttpConfig:
           httpProtocolOptions:
             enableTrailers: true
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30

@@ -20,6 +20,10 @@ clusters:
     name: application|10.0.0.2:8080|tcp
     type: STATIC
     upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
       sourceAddress:
         address: "127.0.0.6"
         portValue: 0
@@ -41,6 +45,10 @@ clusters:
     name: inbound:passthrough:ipv4
     type: ORIGINAL_DST
     upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
       sourceAddress:
         address: "127.0.0.6"
         portValue: 0

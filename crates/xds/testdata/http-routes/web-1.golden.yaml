@@ -274,6 +274,11 @@ clusters:
                 portValue: 8081
     name: application|10.0.0.1:8081|tcp
     type: STATIC
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30

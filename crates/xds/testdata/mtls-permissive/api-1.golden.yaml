@@ -19,6 +19,11 @@ clusters:
                 portValue: 15432
     name: application|10.0.0.1:15432|tcp
     type: STATIC
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
@@ -54,6 +59,11 @@ clusters:
         explicitHttpConfig:
           httpProtocolOptions:
             enableTrailers: true
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30

@@ -19,6 +19,11 @@ clusters:
                 portValue: 5433
     name: application|10.0.0.3:5433|tcp
     type: STATIC
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30

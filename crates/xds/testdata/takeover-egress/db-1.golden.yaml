@@ -21,6 +21,11 @@ clusters:
                 portValue: 5432
     name: application|127.0.0.1:5432|tcp
     type: STATIC
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30

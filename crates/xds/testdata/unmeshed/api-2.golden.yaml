@@ -104,6 +104,10 @@ clusters:
     name: application|10.0.0.2:8080|tcp
     type: STATIC
     upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
       sourceAddress:
         address: "127.0.0.6"
         portValue: 0

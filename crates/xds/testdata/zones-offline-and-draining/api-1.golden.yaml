@@ -19,6 +19,11 @@ clusters:
                 portValue: 8080
     name: application|127.0.0.1:8080|tcp
     type: STATIC
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
     upstreamConnectionOptions:
       tcpKeepalive:
         keepaliveInterval: 30
