@@ -54,7 +54,7 @@ fn services(proxy: &Resource) -> BTreeSet<String> {
     dataplane.services().map(str::to_owned).collect()
 }
 
-/// Returns whether a stored proxy differs only in the addresses at which its agent has found the application.
+/// Returns whether a stored proxy differs only in what its agent reports: the application's addresses and health.
 fn is_registered_as(wanted: &Resource, stored: &Resource) -> bool {
     if !own_labels(wanted).eq(own_labels(stored)) {
         return false;
@@ -66,6 +66,9 @@ fn is_registered_as(wanted: &Resource, stored: &Resource) -> bool {
     for (inbound, known) in inbounds.zip(&registered.networking.inbound) {
         if inbound.service_address.is_empty() {
             inbound.service_address.clone_from(&known.service_address);
+        }
+        if inbound.health.is_none() {
+            inbound.health = known.health;
         }
     }
     dataplane == registered

@@ -99,6 +99,8 @@ serve_applications() {
         socat "TCP-LISTEN:$port,fork,backlog=64" EXEC:"bash $DATA/send-and-close.sh",nofork &
     done
     socat TCP-LISTEN:7010,fork,backlog=64 EXEC:"bash $DATA/abort-response.sh" &
+    # Small segments keep the kernel's buffers small.
+    socat TCP-LISTEN:7011,fork,backlog=64,mss=536,rcvbuf=4096 EXEC:"bash $DATA/receive-upload.sh",nofork &
     mkdir /run/mariadb
     mariadbd --no-defaults --user root --datadir /run/mariadb --socket /run/mariadb/socket \
         --skip-grant-tables --skip-name-resolve --skip-innodb --default-storage-engine MyISAM &
@@ -114,7 +116,7 @@ wait_for_applications() {
     await is_listening 53 6379 7000 7002 8080 8090
     has_all_rows || return 0
 
-    await is_listening 3306 7003 7004 7005 7006 7007 7010 8443 8444
+    await is_listening 3306 7003 7004 7005 7006 7007 7010 7011 8443 8444
     await etcdctl put first 1
     await psql -h 127.0.0.1 -c ''
 }
@@ -171,6 +173,11 @@ read_with_pauses() {
         dd bs=$((HUGE_BYTES / 8)) count=1 iflag=fullblock 2>/dev/null
         sleep 1.5
     done
+}
+
+# Prints the verdict of receive-upload.sh once it has one.
+upload_verdict() { # name
+    await test -e "$WORK/upload-$1" && cat "$WORK/upload-$1"
 }
 
 # Sends PING on descriptor 3. It starts no process, so it can be called often.

@@ -81,7 +81,7 @@ servers() {
     for entry in web:8080:http raw:8081:tcp h2:8082:http2 redis:6379:tcp websocket:8090:http checksum:7000:tcp \
         postgres:5432:tcp mariadb:3306:tcp etcd:2379:grpc etcd-tcp:2381:tcp tls:8443:tcp \
         hasty:7003:tcp sloppy:7004:http sloppy-tcp:7005:tcp push:7006:http push-tcp:7007:tcp h2-as-http:8096:http \
-        closing:7008:http2 closing-tcp:7009:tcp aborting:7010:http tls-as-http:8444:http; do
+        closing:7008:http2 closing-tcp:7009:tcp aborting:7010:http sink:7011:tcp tls-as-http:8444:http; do
         IFS=: read -r name port protocol <<<"$entry"
         service "$name" 'app: applications' "{port: $port, appProtocol: $protocol}"
     done

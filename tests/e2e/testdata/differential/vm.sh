@@ -15,7 +15,7 @@ declare -A inbounds=(
 if has_all_rows; then
     inbounds[server]+=' postgres:5432:tcp mariadb:3306:tcp etcd:2379:grpc etcd-tcp:2381:tcp tls:8443:tcp dns:53:tcp'
     inbounds[server]+=' hasty:7003:tcp sloppy:7004:http sloppy-tcp:7005:tcp push:7006:http push-tcp:7007:tcp h2-as-http:8096:http'
-    inbounds[server]+=' closing:7008:http2 closing-tcp:7009:tcp aborting:7010:http tls-as-http:8444:http'
+    inbounds[server]+=' closing:7008:http2 closing-tcp:7009:tcp aborting:7010:http sink:7011:tcp tls-as-http:8444:http'
 fi
 
 # The remedies of workloads.yaml.
@@ -125,7 +125,7 @@ set_up_server() {
 -A INPUT -p tcp --dport 8091 -m conntrack --ctstate UNTRACKED -j ACCEPT
 -A INPUT -p tcp --dport 8091 -j REJECT --reject-with tcp-reset
 -A INPUT -p tcp --dport 8085 -j REJECT --reject-with tcp-reset
--A INPUT -p tcp -m multiport --dports 53,2379,2381,3306,5432,6379,7000:7010,8080:8096,8443:8444,9100 -j ACCEPT
+-A INPUT -p tcp -m multiport --dports 53,2379,2381,3306,5432,6379,7000:7011,8080:8096,8443:8444,9100 -j ACCEPT
 -A INPUT -p udp -m multiport --dports 53,7001 -j ACCEPT
 COMMIT
 *nat

@@ -615,6 +615,46 @@
     remedy: Have the server read the request before it closes, or exclude its port.
     remedied: replies 1
 
+- name: upload-to-half-closed-server
+  pace: once
+  setup: |
+    upload() { # half-close or stay-open
+        local name=$SRANDOM
+        { echo $name 600000 $1; head -c 600000 /dev/zero; } | socat -t 60 - TCP:sink.$DOMAIN:7011 >/dev/null
+        upload_verdict $name
+    }
+  call: upload half-close
+  expect: complete
+  difference:
+    description: >-
+      **A TCP upload can lose its end, without an error, if the server closes its sending side before it has read everything,** as `nc -N -l </dev/null` does. Once both
+      sides have closed, Envoy discards what the next socket has had no room for. Data that a client sends more than 60 s after such a close can be lost too.
+    output: incomplete
+    remedy: Keep the server's side open until it has read the upload, or exclude its port.
+    remedied: upload stay-open
+
+- name: aborted-upload
+  pace: once
+  setup: |
+    # Closing with an unread reply resets the connection.
+    abort() { # announced length
+        local name=$SRANDOM
+        {
+            printf '%s\n' "$name $1 stay-open" part >&3
+            read -r -t 20 -N 1 _ <&3
+        } 3<>/dev/tcp/sink.$DOMAIN/7011
+        upload_verdict $name
+    }
+  call: abort unknown
+  expect: incomplete
+  difference:
+    description: >-
+      **A TCP stream that is cut off can look complete.** The proxy closes a connection normally if its client resets it, or if a network outage
+      outlasts its probes or retransmissions. Passing on resets would discard the last request of every client that closes with an unread reply.
+    output: complete
+    remedy: Send a length, a checksum or a final message, as most protocols do, or exclude the port.
+    remedied: abort 1000
+
 - name: http-2-on-http-port
   call: http --http2-prior-knowledge --fail h2-as-http.$DOMAIN:8096 2>/dev/null || echo failed
   expect: hello

@@ -110,8 +110,9 @@ fn connected_proxy_manages_its_dataplane() {
     let key = web().document().key();
     let insight =
         east().draft(key.mesh(), key.name(), &insight).unwrap().to_resource(owner.clone());
-    let registered =
-        admission(&testing::snapshot([default_mesh()]), &east()).register(web().document());
+    let mut unhealthy = web().document();
+    unhealthy.spec["networking"]["inbound"][0]["health"] = json!({"ready": false});
+    let registered = admission(&testing::snapshot([default_mesh()]), &east()).register(unhealthy);
     let registered = draft(&registered.unwrap()).to_resource(owner);
     let snapshot = testing::snapshot([default_mesh(), registered, insight]);
     let apply = |dataplane: Builder<_>| put(&snapshot, &east(), dataplane.document());
