@@ -412,6 +412,28 @@ struct Exposed {
     state: PortState,
 }
 
+/// What a Service port, even of an ignored Service, needs from the listener of the pod's `port`.
+struct PortUse<'a> {
+    port: u16,
+    protocol: &'static str,
+    /// `None` if the Service no longer has it.
+    service_port: Option<&'a ServicePort>,
+}
+
+impl PortUse<'_> {
+    /// Returns whether it may carry something else than the HTTP of those that share its port.
+    fn is_opaque(&self, all: &[Self]) -> bool {
+        let Some(own) = self.service_port else { return false };
+        if own.is_declared {
+            return own.protocol == "tcp";
+        }
+
+        let siblings =
+            all.iter().filter(|other| other.port == self.port && other.protocol != "tcp");
+        !siblings.filter_map(|other| other.service_port).any(|other| own.resembles(other))
+    }
+}
+
 impl Exposed {
     fn position_in(&self, inbounds: &[Inbound]) -> Option<usize> {
         inbounds.iter().position(|inbound| {
@@ -537,11 +559,12 @@ impl Builder<'_> {
         let mut mixed_ports = BTreeSet::new();
         let mut http1_ports = BTreeSet::new();
         let mut http2_ports = BTreeSet::new();
-        for own in exposed.iter() {
+        let uses = self.port_uses(exposed);
+        for own in &uses {
             match own.protocol {
                 "http" => http1_ports.insert(own.port),
                 "http2" | "grpc" => http2_ports.insert(own.port),
-                _ if self.is_opaque(own, exposed) => mixed_ports.insert(own.port),
+                _ if own.is_opaque(&uses) => mixed_ports.insert(own.port),
                 _ => continue,
             };
         }
@@ -560,15 +583,25 @@ impl Builder<'_> {
         }
     }
 
-    /// Returns whether a Service port may carry something else than the HTTP of those that share its target.
-    fn is_opaque(&self, own: &Exposed, all: &[Exposed]) -> bool {
-        let Some(port) = self.service_port(own) else { return false };
-        if port.is_declared {
-            return port.protocol == "tcp";
+    fn port_uses(&self, exposed: &[Exposed]) -> Vec<PortUse<'_>> {
+        let mut uses = Vec::new();
+        for own in exposed {
+            let service_port = self.service_port(own);
+            uses.push(PortUse { port: own.port, protocol: own.protocol, service_port });
         }
 
-        let siblings = all.iter().filter(|other| other.port == own.port && other.protocol != "tcp");
-        !siblings.filter_map(|other| self.service_port(other)).any(|other| port.resembles(other))
+        let mut ignored = Vec::new();
+        for (_, service) in self.cluster.services.find(&self.identity.namespace, String::new()) {
+            if service.is_ignored && service.selects(self.pod) {
+                ignored.extend(&service.ignored_ports);
+            }
+        }
+        for own in ignored.into_iter().take(Inbound::MAX_PER_PROXY) {
+            if let Some(port) = self.target_port(&own.target) {
+                uses.push(PortUse { port, protocol: own.protocol, service_port: Some(own) });
+            }
+        }
+        uses
     }
 
     fn service_port(&self, own: &Exposed) -> Option<&ServicePort> {

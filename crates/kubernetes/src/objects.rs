@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use higuma_model::spec::Inbound;
 use higuma_model::{Labels, Metric, labels};
 use kube::api::DynamicObject;
 use serde_json::Value;
@@ -225,8 +226,10 @@ fn is_tcp(port: &&Value) -> bool {
 /// A Service that is not an alias of an external name.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Service {
-    /// Whether it has the annotation `kuma.io/ignore`. All other fields are then empty.
+    /// Whether it has the annotation `kuma.io/ignore`. It then has only its `selector` and `ignored_ports`.
     pub(crate) is_ignored: bool,
+    /// Their clients still reach the listeners that other Services give a pod.
+    pub(crate) ignored_ports: Vec<ServicePort>,
     pub(crate) labels: Labels,
     pub(crate) annotations: Labels,
     pub(crate) selector: Labels,
@@ -319,9 +322,11 @@ impl Retained for Service {
     fn cost(&self) -> Option<Cost> {
         /// The memory of one port, with the documents that are derived from it.
         const PORT_BYTES: u64 = 8 << 10;
+        const IGNORED_PORT_BYTES: u64 = 256;
 
         let labels = label_bytes(&[&self.labels, &self.annotations, &self.selector]);
-        let amount = self.ports.len().max(1) as u64 + labels / PORT_BYTES;
+        let other_bytes = labels + self.ignored_ports.len() as u64 * IGNORED_PORT_BYTES;
+        let amount = self.ports.len().max(1) as u64 + other_bytes / PORT_BYTES;
         Some(Cost { metric: Metric::ServicePorts, amount })
     }
 
@@ -333,9 +338,6 @@ impl Retained for Service {
         let is_ignored = annotations.get("kuma.io/ignore").and_then(|value| switch(value));
         if spec["type"] == "ExternalName" {
             return None;
-        }
-        if is_ignored == Some(true) {
-            return Some(Self { is_ignored: true, ..Self::default() });
         }
 
         let ports = items(&spec["ports"]).iter().filter(is_tcp).filter_map(|entry| {
@@ -356,13 +358,20 @@ impl Retained for Service {
                 is_declared,
             })
         });
+        let selector = serde_json::from_value(spec["selector"].clone()).unwrap_or_default();
+        if is_ignored == Some(true) {
+            let ignored_ports = ports.take(Inbound::MAX_PER_PROXY).collect();
+            return Some(Self { is_ignored: true, ignored_ports, selector, ..Self::default() });
+        }
+
         let external = &data["status"]["loadBalancer"]["ingress"][0];
         let external = external["ip"].as_str().or_else(|| external["hostname"].as_str());
         let addresses = items(&spec["clusterIPs"]).iter().filter_map(|ip| text(ip).parse().ok());
         Some(Self {
             is_ignored: false,
+            ignored_ports: Vec::new(),
             labels: metadata.labels.unwrap_or_default(),
-            selector: serde_json::from_value(spec["selector"].clone()).unwrap_or_default(),
+            selector,
             addresses: addresses.collect(),
             ports: ports.collect(),
             exposure: text(&spec["type"]).to_owned(),

@@ -123,12 +123,18 @@ pub(super) fn has_proxy_left() -> bool {
 pub(super) fn tracking_timeouts() -> Vec<TrackingTimeout> {
     /// The kernel's default. Unlike other connections, a redirected one is reset once its entry has expired.
     const MIN_ESTABLISHED_SECS: u32 = 5 * 24 * 60 * 60;
+    /// How long one side can stay silent after the other has closed. The kernel's default is a minute.
+    const MIN_CLOSE_WAIT_SECS: u32 = 2 * 60 * 60;
 
     let mut timeouts = Vec::new();
     for state in ["syn_recv", "established", "fin_wait", "close_wait", "last_ack", "time_wait"] {
         let path = format!("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_{state}");
         if let Ok(Ok(seconds)) = std::fs::read_to_string(path).map(|text| text.trim().parse()) {
-            let minimum = if state == "established" { MIN_ESTABLISHED_SECS } else { 0 };
+            let minimum = match state {
+                "established" => MIN_ESTABLISHED_SECS,
+                "close_wait" => MIN_CLOSE_WAIT_SECS,
+                _ => 0,
+            };
             timeouts.push(TrackingTimeout { state, seconds: minimum.max(seconds) });
         }
     }

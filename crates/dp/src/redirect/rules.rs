@@ -198,7 +198,7 @@ impl Rules {
             Chain::new(
                 "outbound_guard",
                 "filter hook output priority -96",
-                self.outbound_guard_chain(),
+                self.outbound_guard_chain("drop"),
             ),
             Chain::new("resolvers", "filter hook output priority raw", self.resolvers_chain()),
             Chain::new(
@@ -261,13 +261,32 @@ impl Rules {
     }
 
     /// Returns the additions to [`script`](Self::script) that not every kernel supports. Each can fail on its own.
-    pub(super) fn optional_scripts(&self, timeouts: &[TrackingTimeout]) -> [String; 4] {
+    pub(super) fn optional_scripts(&self, timeouts: &[TrackingTimeout]) -> [String; 5] {
         [
             self.refusal_script(),
             self.early_close_script(),
             self.timeout_script(timeouts),
             self.stale_entry_script(),
+            self.collision_script(),
         ]
+    }
+
+    /// Returns an addition to [`script`](Self::script) that closes the entry which a SYN [collides](Self::outbound_guard_chain)
+    /// with. The kernel can keep one established for minutes after a reset.
+    ///
+    /// Since Linux 6.2, rejecting a packet closes its entry, which then [expires](Self::timeout_script) before the SYN is
+    /// repeated. The rejection itself must not reach the socket.
+    fn collision_script(&self) -> String {
+        /// An arbitrary connection mark for those entries.
+        const MARK: &str = "0x68677561";
+
+        let mut script = "flush chain inet higuma outbound_guard\n".to_owned();
+        let hide_rejection = format!("tcp flags & rst == rst ct mark {MARK} drop");
+        let guard = self.outbound_guard_chain(&format!("ct mark set {MARK} reject with tcp reset"));
+        for rule in [hide_rejection].into_iter().chain(guard) {
+            script += &format!("add rule inet higuma outbound_guard {rule}\n");
+        }
+        script
     }
 
     /// Returns an addition to [`script`](Self::script) for a client that has forgotten a connection from before the
@@ -544,15 +563,16 @@ impl Rules {
     }
 
     /// The application and the proxy connect to the same destinations. A SYN that has the source port of the other's
-    /// reset or unanswered connection reuses its connection tracking entry, and so would get its translation. It is dropped
-    /// until [that entry expires](Self::timeout_script).
-    fn outbound_guard_chain(&self) -> Vec<String> {
+    /// reset or unanswered connection reuses its connection tracking entry, and so would get its translation. It gets
+    /// `verdict` until [that entry expires](Self::collision_script).
+    fn outbound_guard_chain(&self, verdict: &str) -> Vec<String> {
         let Self { proxy_uid: uid, outbound_port, .. } = self;
         let is_redirected = format!("ct status dnat ct reply proto-src {outbound_port}");
+        let is_not_redirected = "ct status & (confirmed | dnat) == confirmed";
 
-        let not_redirected = "meta l4proto tcp ct status & (confirmed | dnat) == confirmed drop";
-        let mut rules = self.for_outbound(not_redirected.to_owned());
-        rules.insert(1, format!("meta skuid {uid} meta l4proto tcp {is_redirected} drop"));
+        let mut rules =
+            self.for_outbound(format!("meta l4proto tcp {is_not_redirected} {verdict}"));
+        rules.insert(1, format!("meta skuid {uid} meta l4proto tcp {is_redirected} {verdict}"));
         rules
     }
 

@@ -88,6 +88,26 @@ fn port_is_tcp_if_its_services_need_different_listeners() {
 }
 
 #[test]
+fn ignored_service_counts_for_the_protocol_of_a_shared_port() {
+    let protocol_beside = |app_protocol: &str| {
+        let mut ignored = service();
+        ignored["metadata"]["name"] = "ignored".into();
+        ignored["metadata"]["annotations"] = json!({"kuma.io/ignore": "true"});
+        ignored["spec"]["ports"] =
+            json!([{"port": 443, "targetPort": 8080, "appProtocol": app_protocol}]);
+
+        let networking =
+            networking(&Cluster { services: table(&[service(), ignored]), ..cluster() });
+        assert_eq!(networking["inbound"].as_array().unwrap().len(), 1);
+        networking["inbound"][0]["tags"]["kuma.io/protocol"].clone()
+    };
+
+    assert_eq!(protocol_beside("http"), "http");
+    assert_eq!(protocol_beside("https"), "tcp");
+    assert_eq!(protocol_beside("grpc"), "tcp");
+}
+
+#[test]
 fn pod_runs_until_its_node_is_lost() {
     let proxy = cluster().proxy(&identity(), &key(), &snapshot([]), Progress::Acknowledged);
     let dataplane = stored(&proxy.unwrap().document, Owner::zone("east"));

@@ -15,9 +15,10 @@ use crate::kinds::*;
 use crate::plan::Limit;
 use crate::{Inbound, Labels, Metadata, NAMESPACE_LABEL, Origin, Proxy, Tags};
 
-const KINDS: [&PolicyKind; 11] = [
+const KINDS: [&PolicyKind; 12] = [
     &MESH_ACCESS_LOG,
     &MESH_HTTP_ROUTE,
+    &MESH_RATE_LIMIT,
     &MESH_RETRY,
     &MESH_TCP_ROUTE,
     &MESH_TIMEOUT,

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::headers::Headers;
 use super::{PROXIES, Unused};
 use crate::duration::GoDuration;
-use crate::evaluate::Apply;
+use crate::evaluate::{Apply, Severity};
 use crate::kind::{Applied, Conf, PolicyType, Section, Shape, Usage};
 use crate::plan::{Client, InboundPlan, MAX_LIMIT_RESPONSES, Rate, RequestLimit};
 use crate::target::TargetKind;
@@ -148,13 +148,22 @@ impl PolicyType for MeshRateLimit {
     type Outbound = Unused;
     type Inbound = Self;
 
-    fn inbound(conf: &Self, client: &Client, _: &mut Apply<'_>, plan: &mut InboundPlan) -> Applied {
+    fn inbound(
+        conf: &Self,
+        client: &Client,
+        cx: &mut Apply<'_>,
+        plan: &mut InboundPlan,
+    ) -> Applied {
         let Local { http, tcp } = &conf.local;
         let limit = http.as_ref().filter(|http| http.disabled != Some(true)).and_then(|http| {
             let Response { status, headers } = &http.on_rate_limit;
             let response = (status.unwrap_or(TOO_MANY_REQUESTS), headers.to_plan());
             Some(RequestLimit { rate: http.request_rate?.to_plan(), response })
         });
+        if limit.is_some() && tcp.is_none() && !plan.protocol.is_http() {
+            cx.note("", Severity::Overridden, "request limits apply only to HTTP".to_owned());
+        }
+
         // Narrower matchers come later.
         add_limit(plan, 0, (client.clone(), limit))?;
         if *client == Client::Any {

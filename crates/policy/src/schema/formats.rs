@@ -34,6 +34,9 @@ pub(super) fn check(schema: &Value, text: &str, source: SpecSource) -> Result<St
             Err("must not use PER_REQUEST_STATE, or a metadata operator with a JSON list"
                 .to_owned())
         }
+        "header-value" if source == SpecSource::User && text.contains("%QUERY_PARAM(") => {
+            Err("must not use QUERY_PARAM, with which a caller could add any header".to_owned())
+        }
         "header-value" => ensure(
             text.len() <= MAX_HEADER_VALUE_BYTES && !text.contains(|c: char| c.is_control()),
             "must have at most 4096 bytes and no control characters",

@@ -210,6 +210,14 @@ mod tests {
     }
 
     #[test]
+    fn header_values_cannot_contain_a_decoded_query() {
+        let schema = serde_json::json!({"format": "header-value"});
+        let result =
+            crate::schema::formats::check(&schema, "%QUERY_PARAM(q)%", crate::SpecSource::User);
+        assert!(result.unwrap_err().contains("QUERY_PARAM"));
+    }
+
+    #[test]
     fn header_values_cannot_read_the_environment() {
         assert_eq!(from_header_value("%HOSTNAME%"), "%HOSTNAME%");
         assert_eq!(from_header_value("100%"), "100%%");

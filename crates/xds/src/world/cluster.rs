@@ -164,7 +164,11 @@ impl Service {
         }
 
         let is_endpoint = self.unmeshed.iter().any(|it| spec.addresses.contains(&it.address));
-        let protocol = Protocol::from_tag(&unmeshed.protocol);
+        let mut protocol = Protocol::from_tag(&unmeshed.protocol);
+        // A MeshService limits the protocol of its instances too, so its callers keep their listeners when it leaves.
+        if let Some(declared) = &self.facts.port {
+            protocol = protocol.min(declared.spec.protocol());
+        }
         let facts = Arc::make_mut(&mut self.facts);
         facts.protocol.get_or_insert(protocol);
         facts.size_class = facts.size_class.max(self.unmeshed.len().next_power_of_two());

@@ -628,7 +628,7 @@
   difference:
     description: >-
       **A TCP upload can lose its end, without an error, if the server closes its sending side before it has read everything,** as `nc -N -l </dev/null` does. Once both
-      sides have closed, Envoy discards what the next socket has had no room for. Data that a client sends more than 60 s after such a close can be lost too.
+      sides have closed, Envoy discards what the next socket has had no room for.
     output: incomplete
     remedy: Keep the server's side open until it has read the upload, or exclude its port.
     remedied: upload stay-open

@@ -271,3 +271,19 @@ fn traffic_route_merges_equal_destinations() {
         assert!(routes.starts_with("/ backend*1 ") && note.contains(reason), "{routes}: {note}");
     }
 }
+
+#[test]
+fn request_limit_is_reported_as_ignored_on_a_tcp_inbound() {
+    let fixture = Fixture::new(&[
+        "MeshRateLimit slow: {rules: [{default: {local: {http: {requestRate: {num: 1, interval: 1s}}}}}]}",
+    ]);
+    let notes_for = |protocol| {
+        let (_, report) = fixture.evaluate(|policies, cx, report| {
+            policies.inbound(0).inbound("api", protocol, cx, report)
+        });
+        notes(&report)
+    };
+
+    assert_eq!(notes_for(Protocol::Http), [""; 0]);
+    assert!(notes_for(Protocol::Tcp)[0].contains("request limits apply only to HTTP"));
+}

@@ -253,6 +253,32 @@ async fn connection_with_the_source_port_of_a_reset_one_is_redirected() -> Resul
     lab.finish()
 }
 
+/// Connects as each of the given users in turn, always from one port. Each connection ends without a packet, so the
+/// kernel keeps tracking it, as it can after a reset.
+const CONNECT_FROM_ONE_PORT: &str = r#"
+import os, socket, sys
+TCP_REPAIR = 19
+for user in sys.argv[2:]:
+    os.seteuid(int(user))
+    connection = socket.create_connection((sys.argv[1], 7000), timeout=60, source_address=("", 20000))
+    os.seteuid(0)
+    connection.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+    connection.close()
+"#;
+
+#[tokio::test]
+async fn application_and_proxy_can_reuse_the_ports_of_each_others_connections() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("python3"));
+    let web = Workload::new("web").transparent();
+    let lab = Lab::namespaces(Topology::new().zone("solo", 1).workload("solo", web)).await?;
+    let _server = lab.endpoint("solo", "solo", 7000)?.listen()?;
+
+    let server = lab.address("solo")?.to_string();
+    let client = lab.exec("web", "python3").args(["-c", CONNECT_FROM_ONE_PORT, &server]);
+    client.args(["0", "5678", "0"]).ok().await?;
+    lab.finish()
+}
+
 #[tokio::test]
 async fn revoked_proxy_does_not_open_its_application() -> Result<()> {
     require!(Namespaces, Binary("nft"), Binary("curl"));
@@ -612,12 +638,14 @@ async fn direct_access_to_a_local_address_does_not_loop() -> Result<()> {
 mod long {
     use super::*;
 
-    #[tokio::test]
-    async fn connection_survives_a_short_outage_and_closes_at_both_ends_after_a_long_one()
-    -> Result<()> {
-        const SHORT_OUTAGE: Duration = Duration::from_secs(20);
+    /// Both ends of a TCP connection from `web` to `db`.
+    struct Connection {
+        lab: Lab,
+        client: tokio::net::TcpStream,
+        server: tokio::net::TcpStream,
+    }
 
-        require!(Namespaces, Binary("nft"), Binary("dig"));
+    async fn connect_to_database() -> Result<Connection> {
         let database = Workload::new("db").tag("kuma.io/protocol", "tcp").without_app();
         let topology = Topology::new()
             .zone("solo", 1)
@@ -637,12 +665,36 @@ mod long {
         client.write_u8(1).await?;
 
         // The agent's health checks send nothing.
-        let mut server = loop {
+        loop {
             let (mut server, _) = listener.accept().await?;
             if server.read_u8().await.is_ok() {
-                break server;
+                return Ok(Connection { lab, client, server });
             }
-        };
+        }
+    }
+
+    #[tokio::test]
+    async fn late_reply_reaches_a_client_that_has_closed_its_sending_side() -> Result<()> {
+        /// By default, the kernel tracks such a connection for 60 s.
+        const DELAY: Duration = Duration::from_secs(70);
+
+        require!(Namespaces, Binary("nft"), Binary("dig"));
+        let Connection { lab, mut client, mut server } = connect_to_database().await?;
+
+        client.shutdown().await?;
+        ensure!(timeout(DELAY, client.read_u8()).await.is_err(), "the connection closed");
+        server.write_u8(2).await?;
+        assert_eq!(timeout(HANG_TIMEOUT, client.read_u8()).await??, 2);
+        lab.finish()
+    }
+
+    #[tokio::test]
+    async fn connection_survives_a_short_outage_and_closes_at_both_ends_after_a_long_one()
+    -> Result<()> {
+        const SHORT_OUTAGE: Duration = Duration::from_secs(20);
+
+        require!(Namespaces, Binary("nft"), Binary("dig"));
+        let Connection { lab, mut client, mut server } = connect_to_database().await?;
 
         // The reply acknowledges the caller's data, so only its probes can close the connection.
         server.write_u8(2).await?;

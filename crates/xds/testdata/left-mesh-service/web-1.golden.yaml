@@ -1,0 +1,387 @@
+clusters:
+  "MeshService/api.shop@east:80":
+    altStatName: default_api_shop__east_msvc_80
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    commonLbConfig:
+      healthyPanicThreshold:
+        value: 1.0
+    connectTimeout: 5s
+    connectionPoolPerDownstreamConnection: true
+    edsClusterConfig:
+      edsConfig:
+        ads: {}
+        resourceApiVersion: V3
+    name: MeshService/api.shop@east:80
+    outlierDetection:
+      alwaysEjectOneHost: true
+      baseEjectionTime: 5s
+      consecutiveGatewayFailure: 3
+      enforcingConsecutive5xx: 0
+      enforcingConsecutiveGatewayFailure: 100
+      enforcingConsecutiveLocalOriginFailure: 0
+      enforcingLocalOriginSuccessRate: 0
+      enforcingSuccessRate: 0
+      interval: 7s
+      maxEjectionPercent: 100
+      maxEjectionTime: 30s
+    type: EDS
+    typedExtensionProtocolOptions:
+      envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+        "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
+        commonHttpProtocolOptions:
+          idleTimeout: 0.500s
+          maxConnectionDuration: 10s
+          maxHeadersCount: 1000
+          maxResponseHeadersKb: 1024
+        explicitHttpConfig:
+          httpProtocolOptions:
+            enableTrailers: true
+        outlierDetection:
+          errorMatcher:
+            notMatch:
+              anyMatch: true
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 2
+        keepaliveProbes: 15
+        keepaliveTime: 5
+  "application|10.0.0.1:8080|tcp":
+    altStatName: localhost_8080
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    connectTimeout: 10s
+    loadAssignment:
+      clusterName: application|10.0.0.1:8080|tcp
+      endpoints:
+      - lbEndpoints:
+        - endpoint:
+            address:
+              socketAddress:
+                address: "10.0.0.1"
+                portValue: 8080
+    name: application|10.0.0.1:8080|tcp
+    type: STATIC
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
+      sourceAddress:
+        address: "127.0.0.6"
+        portValue: 0
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 30
+        keepaliveProbes: 4
+        keepaliveTime: 300
+  "inbound:passthrough:ipv4":
+    altStatName: inbound_passthrough_ipv4
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    connectTimeout: 10s
+    lbPolicy: CLUSTER_PROVIDED
+    name: inbound:passthrough:ipv4
+    type: ORIGINAL_DST
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
+      sourceAddress:
+        address: "127.0.0.6"
+        portValue: 0
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 30
+        keepaliveProbes: 11
+        keepaliveTime: 30
+  "outbound:passthrough:ipv4":
+    altStatName: outbound_passthrough_ipv4
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    connectTimeout: 10s
+    lbPolicy: CLUSTER_PROVIDED
+    name: outbound:passthrough:ipv4
+    type: ORIGINAL_DST
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 30
+        keepaliveProbes: 11
+        keepaliveTime: 30
+endpoints:
+  "MeshService/api.shop@east:80":
+    clusterName: MeshService/api.shop@east:80
+    endpoints:
+    - lbEndpoints:
+      - endpoint:
+          address:
+            socketAddress:
+              address: "10.96.0.2"
+              portValue: 80
+        loadBalancingWeight: 1
+        metadata:
+          filterMetadata:
+            envoy.transport_socket_match:
+              proxy: none
+      locality:
+        zone: east
+listeners:
+  "inbound:0.0.0.0:15006":
+    address:
+      socketAddress:
+        address: "0.0.0.0"
+        portValue: 15006
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: inbound:passthrough:ipv4
+    filterChains:
+    - filters:
+      - name: envoy.filters.network.tcp_proxy
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+          cluster: inbound:passthrough:ipv4
+          idleTimeout: 0s
+          maxConnectAttempts: 1
+          statPrefix: inbound_passthrough_ipv4
+      name: inbound:passthrough:ipv4
+    name: inbound:0.0.0.0:15006
+    tcpKeepalive:
+      keepaliveInterval: 30
+      keepaliveProbes: 11
+      keepaliveTime: 30
+    trafficDirection: INBOUND
+    useOriginalDst: true
+  "inbound:10.0.0.1:8080":
+    accessLog:
+    - filter:
+        orFilter:
+          filters:
+          - responseFlagFilter: {}
+          - extensionFilter:
+              name: envoy.access_loggers.extension_filters.cel
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.access_loggers.filters.cel.v3.ExpressionFilter
+                expression: connection.termination_details.startsWith('rbac_access_denied')
+      name: envoy.access_loggers.stderr
+      typedConfig:
+        "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+        logFormat:
+          textFormatSource:
+            inlineString: |
+              [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+    address:
+      socketAddress:
+        address: "10.0.0.1"
+        portValue: 8080
+    bindToPort: false
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext
+    filterChains:
+    - filters:
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy
+      name: plaintext
+    name: inbound:10.0.0.1:8080
+    tcpKeepalive:
+      keepaliveInterval: 30
+      keepaliveProbes: 11
+      keepaliveTime: 30
+    trafficDirection: INBOUND
+  "outbound:10.96.0.2:80":
+    address:
+      socketAddress:
+        address: "10.96.0.2"
+        portValue: 80
+    bindToPort: false
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext
+    filterChains:
+    - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: outbound:MeshService/api.shop@east:80
+      name: plaintext
+    name: outbound:10.96.0.2:80
+    trafficDirection: OUTBOUND
+  "outbound:127.0.0.1:15001":
+    address:
+      socketAddress:
+        address: "127.0.0.1"
+        portValue: 15001
+    filterChainMatcher:
+      matcherList:
+        matchers:
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: NotReachable
+          predicate:
+            singlePredicate:
+              customMatch:
+                name: envoy.matching.matchers.ip
+                typedConfig:
+                  "@type": type.googleapis.com/envoy.extensions.matching.input_matchers.ip.v3.Ip
+                  cidrRanges:
+                  - addressPrefix: "240.0.0.0"
+                    prefixLen: 4
+                  statPrefix: passthrough
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.DestinationIPInput
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: outbound:passthrough:ipv4
+    filterChains:
+    - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
+      - name: envoy.filters.network.tcp_proxy
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+          cluster: outbound:passthrough:ipv4
+          idleTimeout: 0s
+          maxConnectAttempts: 1
+          statPrefix: outbound_passthrough_ipv4
+      name: outbound:passthrough:ipv4
+    - filters:
+      - name: envoy.filters.network.set_filter_state
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config
+          onNewConnection:
+          - factoryKey: envoy.hashable_string
+            formatString:
+              textFormatSource:
+                inlineString: "%CONNECTION_ID%"
+            objectKey: higuma.client
+            sharedWithUpstream: ONCE
+      - name: envoy.filters.network.tcp_proxy
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+          accessLog:
+          - name: envoy.access_loggers.stderr
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+              logFormat:
+                textFormatSource:
+                  inlineString: |
+                    [call][out] -	-	not_reachable	-	-	-	-	%DOWNSTREAM_LOCAL_ADDRESS%
+          cluster: no-backend|
+          idleTimeout: 0s
+          maxConnectAttempts: 1
+          statPrefix: no-backend_
+      name: NotReachable
+    name: outbound:127.0.0.1:15001
+    trafficDirection: OUTBOUND
+    useOriginalDst: true
+filters:
+  "inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy":
+    name: inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      cluster: application|10.0.0.1:8080|tcp
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: application_10_0_0_1_8080_tcp
+  "outbound:MeshService/api.shop@east:80":
+    name: outbound:MeshService/api.shop@east:80
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      accessLog:
+      - filter:
+          responseFlagFilter:
+            flags:
+            - UH
+            - UF
+            - URX
+            - UC
+            - UO
+            - UT
+            - SI
+            - UMSDR
+            - DT
+            - DPE
+            - UPE
+        name: envoy.access_loggers.stderr
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+          logFormat:
+            textFormatSource:
+              inlineString: |
+                [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+      cluster: MeshService/api.shop@east:80
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: api_shop
