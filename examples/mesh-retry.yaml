@@ -9,6 +9,6 @@ spec:
     default:
       http:
         numRetries: 2
-        perTryTimeout: 1s
+        perTryTimeout: 1s # It also limits the requests that are not retried.
         backOff: {baseInterval: 25ms, maxInterval: 250ms}
         retryOn: [5xx, HttpMethodGet] # Without a method, POST requests are retried too.

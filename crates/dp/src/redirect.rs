@@ -191,6 +191,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         notes.push(
             "warning: this host forwards ports. Those that are inbounds will go to the proxy, so the \
              firewall's input rules apply to them instead of its forward rules, such as DOCKER-USER. \
+             Their containers will see all callers as their network's gateway, so they must not trust it. \
              Strict mTLS closes the others, unless --exclude-inbound-ports lists them. With restricted \
              passthrough, list the containers' networks in --exclude-outbound-networks"
                 .to_owned(),
@@ -256,6 +257,13 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     }
 
     if args.standby {
+        if rules.redirects_inbound {
+            notes.push(
+                "Applications will see the callers of their inbounds as 127.0.0.6. First admit that \
+                 address wherever they admit callers by theirs, as in pg_hba.conf."
+                    .to_owned(),
+            );
+        }
         notes.push(format!(
             "Start `higuma dp run` as user {}, then repeat this command with --wait instead of \
              --standby.",
@@ -275,8 +283,8 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     }
     if args.wait && Stage::Joining.wait_for_end(rules.proxy_uid).is_err() {
         notes.push(
-            "warning: the proxy finds its application unhealthy, so the mesh does not call this \
-             instance yet, and strict mTLS would cut it off. The proxy's log says why"
+            "warning: the proxy finds its application unhealthy on at least one inbound, so the mesh does \
+             not call that yet, and strict mTLS would cut it off. The proxy's log says why"
                 .to_owned(),
         );
     }

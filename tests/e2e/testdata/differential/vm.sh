@@ -160,6 +160,7 @@ set_up_docker() {
     mkdir "$WORK/image"
     cp "$(command -v busybox)" "$WORK/image"
     echo container >"$WORK/image/index.html"
+    printf '%s\n' '#!/busybox sh' 'echo; echo "$REMOTE_ADDR"' | install -D /dev/stdin "$WORK/image/cgi-bin/client"
     tar -C "$WORK/image" -c . | docker import - httpd
     docker run --detach --name httpd --publish 8080:8081 --publish 8081:8081 --publish 9100:8081 \
         --publish 9101:8081 httpd /busybox httpd -f -p 8081

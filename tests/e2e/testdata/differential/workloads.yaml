@@ -680,6 +680,20 @@
       A server at another address of a VM keeps its clients' addresses if its socket is bound to that address.
     remedied: http $SERVER:9100/client | cut -d . -f 1
 
+- name: client-address-in-container
+  only: vm
+  setup: |
+    classify() { if http $1/cgi-bin/client | grep -qF 172.30.0.1; then echo gateway; else echo own; fi; }
+  call: classify published.$DOMAIN:8080
+  expect: own
+  difference:
+    description: >-
+      An application in a bridged container sees the clients of an inbound as its network's gateway, such as 172.17.0.1.
+      **So a rule that trusts its host or its Docker network admits them all.**
+    output: gateway
+    remedy: Replace that rule with a permission and strict mTLS, or list the published port in `--exclude-inbound-ports`.
+    remedied: classify $DOCKER:9100
+
 - name: header-case
   call: http --head web.$DOMAIN:8080 | grep -io content-type
   expect: Content-Type
@@ -866,7 +880,7 @@
   expect: own
   difference:
     description: >-
-      The host name of an ExternalService resolves to a VIP, also in pods. **UDP to that name is lost, and access rules with it no longer match that host,** as in
+      The host name of an ExternalService resolves to a VIP, also in pods. **UDP to that name does not reach that host, bridged containers cannot call it, and access rules with it no longer match it,** as in
       `pg_hba.conf` or a reloaded firewall. All its TCP ports go through the proxy, even if they or the host's address are excluded.
     output: other
     remedy: Set `disableHostDNSEntry` in every ExternalService with that host, and call each as `SERVICE.mesh`.
