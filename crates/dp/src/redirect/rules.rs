@@ -198,7 +198,7 @@ impl Rules {
             Chain::new(
                 "outbound_guard",
                 "filter hook output priority -96",
-                self.outbound_guard_chain("drop"),
+                self.outbound_guard_chain(&["drop"]),
             ),
             Chain::new("resolvers", "filter hook output priority raw", self.resolvers_chain()),
             Chain::new(
@@ -282,7 +282,9 @@ impl Rules {
 
         let mut script = "flush chain inet higuma outbound_guard\n".to_owned();
         let hide_rejection = format!("tcp flags & rst == rst ct mark {MARK} drop");
-        let guard = self.outbound_guard_chain(&format!("ct mark set {MARK} reject with tcp reset"));
+        // A closed entry expires within 10 s. Closing it again would renew it.
+        let close_entry = format!("ct expiration > 10s ct mark set {MARK} reject with tcp reset");
+        let guard = self.outbound_guard_chain(&[&close_entry, "drop"]);
         for rule in [hide_rejection].into_iter().chain(guard) {
             script += &format!("add rule inet higuma outbound_guard {rule}\n");
         }
@@ -559,27 +561,34 @@ impl Rules {
     /// Redirects the other connections unless the host has translated them. The proxy would repeat those as its own
     /// user, and so evade a rule that sends a user through a filter.
     fn outbound_last_chain(&self) -> Vec<String> {
-        self.for_outbound(format!("meta l4proto tcp redirect to :{}", self.outbound_port))
+        let mut rules = vec![NOT_SYN.to_owned()];
+        rules.extend(self.outbound_exemptions());
+        rules.push(format!("meta l4proto tcp redirect to :{}", self.outbound_port));
+        rules
     }
 
     /// The application and the proxy connect to the same destinations. A SYN that has the source port of the other's
     /// reset or unanswered connection reuses its connection tracking entry, and so would get its translation. It gets
-    /// `verdict` until [that entry expires](Self::collision_script).
-    fn outbound_guard_chain(&self, verdict: &str) -> Vec<String> {
+    /// `verdicts` until [that entry expires](Self::collision_script).
+    fn outbound_guard_chain(&self, verdicts: &[&str]) -> Vec<String> {
         let Self { proxy_uid: uid, outbound_port, .. } = self;
         let is_redirected = format!("ct status dnat ct reply proto-src {outbound_port}");
         let is_not_redirected = "ct status & (confirmed | dnat) == confirmed";
 
-        let mut rules =
-            self.for_outbound(format!("meta l4proto tcp {is_not_redirected} {verdict}"));
-        rules.insert(1, format!("meta skuid {uid} meta l4proto tcp {is_redirected} {verdict}"));
+        let mut rules = vec![NOT_SYN.to_owned()];
+        for verdict in verdicts {
+            rules.push(format!("meta skuid {uid} meta l4proto tcp {is_redirected} {verdict}"));
+        }
+        rules.extend(self.outbound_exemptions());
+        for verdict in verdicts {
+            rules.push(format!("meta l4proto tcp {is_not_redirected} {verdict}"));
+        }
         rules
     }
 
-    /// Returns a chain that applies `action` to the applications' new connections to other hosts that are not excluded.
-    fn for_outbound(&self, action: String) -> Vec<String> {
-        let mut rules = vec![NOT_SYN.to_owned()];
-        rules.extend(self.exempt_users());
+    /// Returns rules that skip all but the applications' connections to other hosts that are not excluded.
+    fn outbound_exemptions(&self) -> Vec<String> {
+        let mut rules = self.exempt_users();
         rules.extend(self.outbound.networks("daddr"));
         if self.dns == DnsCapture::All {
             rules.push("ip6 daddr @resolvers6 tcp dport 53 return".to_owned());
@@ -591,7 +600,6 @@ impl Rules {
         }
         rules.push("fib daddr type local return".to_owned());
         rules.extend(set("tcp dport ", &self.outbound.ports, " return"));
-        rules.push(action);
         rules
     }
 
