@@ -1,6 +1,6 @@
 //! The handlers of resource paths.
 
-use higuma_model::{Author, Kind, Resource, Snapshot, render_secret};
+use higuma_model::{Author, Kind, Resource, Snapshot};
 
 use crate::error::ApiError;
 use crate::response::ApiResponse;
@@ -31,7 +31,7 @@ fn check_writable(kind: Kind) -> Result<(), ApiError> {
 pub(crate) async fn list(Call { api, params, parts, .. }: Call) -> Result<ApiResponse, ApiError> {
     check_readable(params.kind())?;
     // Only administrators can list Secrets. Without the data, `kumactl export` would write empty ones.
-    let show = |_: &Snapshot, resource: &Resource| render_secret(resource);
+    let show = |_: &Snapshot, resource: &Resource| read::render_manifest(resource);
     read::list(&api, params.kind(), params.mesh.as_deref(), &parts, show).await
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use higuma_api::List;
 use higuma_model::{
     Key, Kind, Owner, Resource, Scope, Snapshot, Violation, ca_certificate_key, is_internal_secret,
-    render_secret,
+    labels, render_secret,
 };
 use higuma_serve::Peer;
 use higuma_store::Consistency;
@@ -23,11 +23,25 @@ use crate::response::ApiResponse;
 pub(crate) async fn get(api: &Api, key: &Key, uri: &Uri) -> Result<ApiResponse, ApiError> {
     let (snapshot, _) = snapshot(api, Action::Get, uri).await?;
     let resource = find(&snapshot, key)?;
-    // Includes the data of a Secret, which only administrators can request.
-    let mut body = render_secret(resource);
+    let mut body = render_manifest(resource);
     add_statuses(api, &snapshot, &[resource], std::slice::from_mut(&mut body)).await?;
     let (version, modified_at) = (snapshot.version(), Some(resource.modified_at));
     Ok(ApiResponse { status: StatusCode::OK, version, modified_at, body, replayed: false })
+}
+
+/// Renders a resource for a user to export or edit, with the data of a Secret, which only administrators can request.
+/// An applied Dataplane is shown as it was written: that it awaits its proxy is part of its overview.
+pub(crate) fn render_manifest(resource: &Resource) -> Value {
+    let mut manifest = render_secret(resource);
+    let is_applied =
+        resource.key.kind() == Kind::Dataplane && !resource.labels.contains_key(labels::CREDENTIAL);
+    if is_applied
+        && resource.is_starting()
+        && let Some(shown) = manifest["labels"].as_object_mut()
+    {
+        shown.shift_remove(labels::STARTING);
+    }
+    manifest
 }
 
 /// Adds the status to the rendered `items` of `resources`, if their kind has one.

@@ -106,6 +106,13 @@ async fn dataplane_of_a_connected_proxy_cannot_be_changed() -> Result<()> {
     let apply = lab.cli("apply --yes --wait -f -").stdin(&changed.to_string());
     apply.fails(1, "is managed by its connected proxy").await?;
 
+    // That an applied Dataplane awaits its proxy shows only in its overview.
+    changed["name"] = "applied".into();
+    lab.cli("apply --yes -f -").stdin(&changed.to_string()).ok().await?;
+    let applied = lab.cli("get dataplane applied -o json").ok().await?;
+    ensure!(!applied.stdout.contains("higuma.io/starting"), "{applied}");
+    lab.cli("inspect dataplanes -o json").prints("higuma.io/starting").await?;
+
     let deletion = lab.cli("delete dataplane web --yes").ok().await?;
     deletion.assert_stderr("will register again");
     lab.finish()
