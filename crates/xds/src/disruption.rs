@@ -218,7 +218,7 @@ fn warning(mesh: &str, cause: CloseReason, services: &BTreeSet<String>) -> Strin
         CloseReason::PassthroughChanged => "it changes the rules that allowed some of them",
         CloseReason::MtlsToggled => "it turns mTLS on or off",
         CloseReason::ListenerReplaced => {
-            "it replaces a listener, as a new protocol, port, TLS version or HTTP access log does"
+            "it replaces a listener, as a new protocol, port, TLS version, tracer or HTTP access log does"
         }
     };
     format!(

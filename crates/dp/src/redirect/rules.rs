@@ -320,29 +320,41 @@ impl Rules {
         script + &add_chains(&[chain])
     }
 
-    /// Returns an addition to [`script`](Self::script) that soon forgets reset and unanswered connections. A SYN that the
-    /// [guard](Self::outbound_guard_chain) drops then passes when it is repeated. `nft` would replace the host's other
-    /// `timeouts` with its own defaults.
+    /// Returns an addition to [`script`](Self::script) that gives the proxy's connections the `timeouts`, which `nft` would
+    /// otherwise replace with its own defaults. Outbound ones are soon forgotten if they are reset or unanswered. A SYN that the
+    /// [guard](Self::outbound_guard_chain) drops then passes when it is repeated.
     fn timeout_script(&self, timeouts: &[TrackingTimeout]) -> String {
-        const OBJECT: &str = "ct timeout inet higuma short";
-        const APPLY: &str = "ct timeout set \"short\"";
-
-        let mut policy = "close: 1, syn_sent: 2".to_owned();
+        let mut common = String::new();
         for TrackingTimeout { state, seconds } in timeouts {
-            policy += &format!(", {state}: {seconds}");
+            common += &format!(", {state}: {seconds}");
         }
-        let add =
-            format!("add {OBJECT} {{ protocol tcp; l3proto inet; policy = {{ {policy} }}; }}\n");
 
-        let Self { proxy_uid: uid, outbound_port, .. } = self;
-        let rules = vec![
+        let mut script = String::new();
+        for (name, own) in [("short", "close: 1, syn_sent: 2"), ("usual", "close: 10")] {
+            let object = format!("ct timeout inet higuma {name}");
+            let add = format!(
+                "add {object} {{ protocol tcp; l3proto inet; policy = {{ {own}{common} }}; }}\n"
+            );
+            // Adding an object that exists does not change it.
+            script += &format!("{add}delete {object}\n{add}");
+        }
+
+        let Self { proxy_uid: uid, inbound_port, outbound_port, .. } = self;
+        let is_redirected_to = "meta l4proto tcp ct status dnat ct reply proto-src";
+        let outbound = vec![
             NOT_SYN.to_owned(),
-            format!("meta l4proto tcp meta skuid {uid} {APPLY} return"),
-            format!("meta l4proto tcp ct status dnat ct reply proto-src {outbound_port} {APPLY}"),
+            format!("meta l4proto tcp meta skuid {uid} ct timeout set \"short\" return"),
+            format!("{is_redirected_to} {outbound_port} ct timeout set \"short\""),
         ];
-        let chain = Chain::new("timeouts", "filter hook output priority -97", rules);
-        // Adding an object that exists does not change it.
-        format!("{add}delete {OBJECT}\n{add}{}", add_chains(&[chain]))
+        let inbound = vec![
+            NOT_SYN.to_owned(),
+            format!("{is_redirected_to} {inbound_port} ct timeout set \"usual\""),
+        ];
+        script
+            + &add_chains(&[
+                Chain::new("timeouts", "filter hook output priority -97", outbound),
+                Chain::new("inbound_timeouts", "filter hook prerouting priority -97", inbound),
+            ])
     }
 
     /// Returns an addition to [`script`](Self::script) that leaves an undeclared destination alone unless something

@@ -79,6 +79,9 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
                     }
                     tracing::ignore_client_request_id(&mut manager);
                 }
+                if plan.revision >= ListenerRevision::V3 {
+                    tracing::follow_trace_parent(&mut manager);
+                }
                 http_filters(conf, manager, mtls)
             });
             if plan.revision >= ListenerRevision::V2 && plan.direction == Direction::Outbound {

@@ -15,10 +15,13 @@ pub(super) fn set(name: &str, value: &str) -> HeaderMutation {
     HeaderMutation { action: Some(Action::Append(header(name, value, false))) }
 }
 
+pub(super) fn remove(name: &str) -> HeaderMutation {
+    HeaderMutation { action: Some(Action::Remove(name.to_owned())) }
+}
+
 /// Renames a header, if the request has it.
 pub(super) fn rename(from: &str, to: &str) -> Vec<HeaderMutation> {
-    let remove = HeaderMutation { action: Some(Action::Remove(from.to_owned())) };
-    vec![set(to, &format!("%REQ({from})%")), remove]
+    vec![set(to, &format!("%REQ({from})%")), remove(from)]
 }
 
 /// Returns an extension that applies mutations before Envoy samples and routes a request.

@@ -18,6 +18,10 @@ const EXPORT_TIMEOUT_SECS: i64 = 10;
 const REQUEST_ID: &str = "x-request-id";
 /// Holds the client's request ID while Envoy samples and routes the request.
 const SAVED_REQUEST_ID: &str = "x-higuma-request-id";
+/// Asks Envoy to trace a request.
+const CLIENT_TRACE_ID: &str = "x-client-trace-id";
+const SAVED_CLIENT_TRACE_ID: &str = "x-higuma-client-trace-id";
+const OPEN_TELEMETRY_TRACER: &str = "envoy.tracers.opentelemetry";
 
 /// Makes a connection manager that traces sample by a request ID of its own, and then restore the client's.
 ///
@@ -33,6 +37,25 @@ pub(super) fn ignore_client_request_id(manager: &mut HttpConnectionManager) {
 
     let restore = mutation::rename(SAVED_REQUEST_ID, REQUEST_ID);
     manager.http_filters.insert(0, mutation::filter("higuma.request_id", restore));
+}
+
+/// Makes a connection manager that traces with OpenTelemetry follow the decision in a request's `traceparent`.
+///
+/// Envoy would sample such a request again, unless its client asks for a trace. It never samples what its parent did not.
+pub(super) fn follow_trace_parent(manager: &mut HttpConnectionManager) {
+    let provider = manager.tracing.as_ref().and_then(|tracing| tracing.provider.as_ref());
+    if provider.is_none_or(|provider| provider.name != OPEN_TELEMETRY_TRACER) {
+        return;
+    }
+
+    let mut ask_for_trace = mutation::rename(CLIENT_TRACE_ID, SAVED_CLIENT_TRACE_ID);
+    let id = format!("%REQ({SAVED_CLIENT_TRACE_ID}?traceparent)%");
+    ask_for_trace.push(mutation::set(CLIENT_TRACE_ID, &id));
+    manager.early_header_mutation_extensions.push(mutation::early(ask_for_trace));
+
+    let mut restore = vec![mutation::remove(CLIENT_TRACE_ID)];
+    restore.extend(mutation::rename(SAVED_CLIENT_TRACE_ID, CLIENT_TRACE_ID));
+    manager.http_filters.insert(0, mutation::filter("higuma.client_trace_id", restore));
 }
 
 /// Splits a route that matches the request ID in two, of which one matches the [saved](ignore_client_request_id) ID.

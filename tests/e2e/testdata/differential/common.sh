@@ -126,6 +126,9 @@ serve_outside() {
     serve_http
     has_all_rows || return 0
 
+    for port in 7012 7013; do
+        socat "TCP-LISTEN:$port,fork" SYSTEM:'echo; cat' &
+    done
     serve_postgres
 }
 

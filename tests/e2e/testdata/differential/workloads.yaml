@@ -424,6 +424,22 @@
     remedy: Use the protocol's own timeouts or pings and have clients reconnect, or exclude the destination.
     remedied: await_timeout $EXCLUDED
 
+- name: local-ports
+  pace: once
+  setup: |
+    count_ports() { # port
+        read -r -t 20 _ <&3 && ss -Htn state established dst $OUTSIDE:$1 | wc -l
+    } 3<>/dev/tcp/$OUTSIDE/$1
+  call: count_ports 7012
+  expect: '1'
+  difference:
+    description: >-
+      A connection that is passed through takes two local ports, the application's and the proxy's, and each stays in use for a minute if the client closes first.
+      **New connections to one server therefore fail from about 235 per second, instead of 470.** A client that resets its connections gets the limit of 470.
+    output: '2'
+    remedy: Reuse connections, set `net.ipv4.tcp_tw_reuse=1`, or exclude the destination.
+    remedied: count_ports 7013
+
 - name: shared-connections
   setup: |
     count_connections() { # address
@@ -671,7 +687,7 @@
   difference:
     description: >-
       The application sees the clients of an inbound as `127.0.0.6`, at all addresses of a socket that is not bound to one, since strict mTLS could not close
-      connections that bypass the proxy. So a rule that admits only their own addresses, as in `pg_hba.conf`, rejects them all, one that trusts 127.0.0.0/8 admits them all, and a limit for
+      connections that bypass the proxy. So a rule that admits only their own addresses, as in `pg_hba.conf`, rejects them all, one that trusts 127.0.0.0/8 admits them all, as does the protected mode of recent Redis, and a limit for
       each client applies to all together, and to a pod's probes.
     output: '127'
     remedy: >-

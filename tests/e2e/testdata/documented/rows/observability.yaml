@@ -71,6 +71,31 @@
   - *routed
   - {<<: *routed, expect: status=200 request.x-higuma-request-id=-}
 
+- name: only the first OpenTelemetry span is sampled at random
+  sample: true
+  policies:
+  - type: MeshTrace
+    name: half
+    spec:
+      default:
+        backends: [{type: OpenTelemetry, openTelemetry: {endpoint: 'otel.example.com:4317'}}]
+        sampling: {random: 50}
+  changes:
+  - {call: web api, times: 60, shares: {trace-flags=01: 50, trace-flags=00: 50}}
+  keeps:
+  - call: web api
+    times: 20
+    headers: {traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01}
+    expect: trace-flags=01 request.x-client-trace-id=-
+  - call: web api
+    times: 20
+    headers: {traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-00}
+    expect: trace-flags=00
+  - call: web api
+    times: 20
+    headers: {x-client-trace-id: own}
+    expect: trace-flags=01 request.x-client-trace-id=own request.x-higuma-client-trace-id=-
+
 - manifest: mesh-metric.yaml
   changes:
   - &scraped {run: 'global-1 get 10.77.1.10:5670/metrics | grep -c "upstream_rq_total.*backend"', expect: exit=0}

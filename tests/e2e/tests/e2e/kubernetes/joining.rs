@@ -385,15 +385,15 @@ async fn check_edited_service(namespace: &Namespace<'_>, clients: &Clients) -> R
 async fn check_ignored_service(namespace: &Namespace<'_>, clients: &Clients) -> Result<()> {
     let mut ignored = service("ignored");
     ignored["metadata"]["annotations"] = json!({"kuma.io/ignore": "true"});
-    ignored["spec"]["selector"] = json!({"app": "green"});
-    ignored["spec"]["ports"][0]["targetPort"] = 8080.into();
-    namespace.apply(&ignored).await?;
+    // It has its own pod, because the TCP Services of the others would keep its port from serving HTTP.
+    let cluster = namespace.cluster;
+    cluster.deploy(&namespace.name, &demo_pod(cluster, "ignored"), &[ignored]).await?;
 
     let endpoint = clients.meshed.endpoint((namespace.cluster_ip("ignored").await?, HTTP_PORT));
-    wait_for_responders(&endpoint, &["green-pod in plaintext"]).await?;
+    wait_for_responders(&endpoint, &["ignored-pod in plaintext"]).await?;
     let calls = Calls::start("meshed", std::slice::from_ref(&endpoint)).await?;
     namespace.kubectl("annotate service ignored kuma.io/ignore-").await?;
-    wait_for_responders(&endpoint, &["green-pod in mTLS"]).await?;
+    wait_for_responders(&endpoint, &["ignored-pod in mTLS"]).await?;
     calls.finish().await
 }
 

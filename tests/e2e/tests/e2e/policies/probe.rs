@@ -11,6 +11,7 @@
 //! | `slow` | Whether the call took [`SLOW`] or longer |
 //! | `response.NAME` | A response header |
 //! | `path`, `host`, `request.NAME`, `bytes` | The request as that instance received it |
+//! | `trace-flags` | The last field of the `traceparent` that it received: `01` if sampled |
 //! | `attempts`, `receivers` | How many requests the applications received, and which instances |
 //! | `then` | Whether a TCP connection was `open` or `closed` after `idle` |
 //! | `counted`, `grew` | How much `counter` grew during the probe, and whether it did |
@@ -240,6 +241,8 @@ impl Call {
         if let Some(attempt) = attempts.iter().rfind(|attempt| attempt.instance == instance) {
             facts.extend(header_facts("request", &attempt.head.headers));
             facts.extend(facts.get("request.host").map(|host| ("host".into(), host.clone())));
+            let parent = facts.get("request.traceparent").and_then(|value| value.rsplit_once('-'));
+            facts.extend(parent.map(|(_, flags)| ("trace-flags".to_owned(), flags.to_owned())));
             facts.extend(fact("path", &attempt.head.uri));
             facts.extend(fact("bytes", attempt.body_bytes));
         }

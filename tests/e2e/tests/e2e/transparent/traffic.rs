@@ -313,6 +313,40 @@ async fn instance_is_withdrawn_when_its_host_changes_address() -> Result<()> {
 }
 
 #[tokio::test]
+async fn half_closed_inbound_connection_outlasts_the_hosts_tracking_timeout() -> Result<()> {
+    const SHORTEN_TIMEOUT: &str =
+        "echo 1 >/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait";
+    const DELAY: Duration = Duration::from_secs(3);
+
+    require!(Namespaces, Binary("nft"));
+    let sink = Workload::new("sink").tag("kuma.io/protocol", "tcp").transparent().without_app();
+    let lab = Lab::namespaces(Topology::new().zone("solo", 1).workload("solo", sink)).await?;
+    lab.apply(&format!("{MTLS_MESH}    mode: PERMISSIVE")).await?;
+    lab.exec("sink", "sh").args(["-c", SHORTEN_TIMEOUT]).ok().await?;
+
+    let listener = lab.network("sink")?.endpoint(([0, 0, 0, 0], 8080)).listen()?;
+    let mut client = lab.endpoint("solo", "sink", 8080)?.connect().await?;
+    client.write_u8(1).await?;
+    let mut server = accept_caller(&listener).await?;
+
+    server.shutdown().await?;
+    ensure!(timeout(DELAY, server.read_u8()).await.is_err(), "the connection closed");
+    client.write_u8(2).await?;
+    assert_eq!(timeout(HANG_TIMEOUT, server.read_u8()).await??, 2);
+    lab.finish()
+}
+
+/// Returns the first connection that sends a byte, which the agent's health checks do not.
+async fn accept_caller(listener: &tokio::net::TcpListener) -> Result<tokio::net::TcpStream> {
+    loop {
+        let (mut server, _) = listener.accept().await?;
+        if server.read_u8().await.is_ok() {
+            return Ok(server);
+        }
+    }
+}
+
+#[tokio::test]
 async fn plaintext_client_can_send_and_close_at_once() -> Result<()> {
     const CLIENTS: usize = 20;
 
@@ -663,14 +697,8 @@ mod long {
         let address = resolve(&lab, "web", "db.mesh").await?;
         let mut client = lab.network("web")?.endpoint((address, 80)).connect().await?;
         client.write_u8(1).await?;
-
-        // The agent's health checks send nothing.
-        loop {
-            let (mut server, _) = listener.accept().await?;
-            if server.read_u8().await.is_ok() {
-                return Ok(Connection { lab, client, server });
-            }
-        }
+        let server = accept_caller(&listener).await?;
+        Ok(Connection { lab, client, server })
     }
 
     #[tokio::test]
