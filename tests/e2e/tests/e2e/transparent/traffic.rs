@@ -325,7 +325,9 @@ async fn half_closed_inbound_connection_outlasts_the_hosts_tracking_timeout() ->
     lab.exec("sink", "sh").args(["-c", SHORTEN_TIMEOUT]).ok().await?;
 
     let listener = lab.network("sink")?.endpoint(([0, 0, 0, 0], 8080)).listen()?;
-    let mut client = lab.endpoint("solo", "sink", 8080)?.connect().await?;
+    let inbound = lab.endpoint("solo", "sink", 8080)?;
+    let mut client =
+        eventually("the inbound is healthy", || async { Ok(inbound.connect().await?) }).await?;
     client.write_u8(1).await?;
     let mut server = accept_caller(&listener).await?;
 
