@@ -7,7 +7,7 @@
 # The script adds a `prebuilt` directory to the build context, so it needs no Rust image. It sets
 # INPUTS to a hash of the build's inputs.
 ARG BASE=debian:bookworm-slim
-ARG BUILD_IMAGE=rust:1-bookworm
+ARG BUILD_IMAGE=rust:1.100-bookworm
 
 FROM ${BUILD_IMAGE} AS build
 ARG INPUTS

@@ -28,6 +28,7 @@ jobs:
       HIGUMA_TAG: ${{ github.ref_name }}-${{ matrix.arch }}
     steps:
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/prepare
       - run: make package
       - name: Check that the tag matches the version
         run: test "v$("$HIGUMA" --version | awk '{ print $2 }')" = "$GITHUB_REF_NAME"

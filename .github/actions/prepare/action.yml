@@ -8,8 +8,12 @@ runs:
     - name: Select the Rust version
       shell: bash
       run: |
-        rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
-        rustup default 1.95.0
+        rustup toolchain install 1.100.1 --profile minimal --component clippy,rustfmt
+        rustup default 1.100.1
+    - name: Select the Python version
+      uses: actions/setup-python@v6
+      with:
+        python-version-file: .python-version
     # In a user namespace, root has no special access to the runner's home directory.
     - name: Allow tests in user namespaces
       shell: bash

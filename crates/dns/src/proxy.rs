@@ -1,9 +1,10 @@
 //! The DNS proxy of an agent. It answers the names in its table, and relays all other queries and
 //! their responses byte for byte.
 
+mod forwards;
 mod searches;
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -16,15 +17,16 @@ use hickory_proto::serialize::binary::BinDecodable as _;
 use higuma_model::vip::is_mesh_name;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use crate::answer::Answer;
 use crate::metrics::{QueryCounts, QueryResult};
 use crate::reply::{self, Reply};
 use crate::server::{lookup, validate};
 use crate::tcp::{self, CloseReason};
-use crate::{MAX_FORWARDS, NameTable, Sockets};
+use crate::{NameTable, Sockets};
+use forwards::{Forwards, Pressure};
 use searches::{Expansion, Searches};
 
 const HEADER_BYTES: usize = 12;
@@ -79,36 +81,6 @@ impl Resolver {
             }
         }
         None
-    }
-}
-
-/// The UDP queries that wait for a server.
-#[derive(Default)]
-struct Forwards {
-    tasks: JoinSet<()>,
-    by_age: VecDeque<AbortHandle>,
-}
-
-impl Forwards {
-    /// If there is no room for another query, abandons the oldest and returns true. Those for an unreachable domain
-    /// would otherwise displace all others.
-    fn make_room(&mut self) -> bool {
-        while self.tasks.try_join_next().is_some() {}
-        if self.by_age.len() >= MAX_FORWARDS {
-            self.by_age.retain(|task| !task.is_finished());
-        }
-        if self.by_age.len() < MAX_FORWARDS {
-            return false;
-        }
-
-        if let Some(oldest) = self.by_age.pop_front() {
-            oldest.abort();
-        }
-        true
-    }
-
-    fn spawn(&mut self, forward: impl Future<Output = ()> + Send + 'static) {
-        self.by_age.push_back(self.tasks.spawn(forward));
     }
 }
 
@@ -190,14 +162,17 @@ impl DnsProxy {
     /// Serves both sockets until the future is dropped.
     pub async fn serve(self: Arc<Self>, sockets: Sockets) -> Infallible {
         tokio::select! {
-            never = self.serve_udp(Arc::new(sockets.udp)) => never,
+            never = self.serve_udp(Arc::new(sockets.udp), Forwards::new(forwards::CAPACITY)) => never,
             never = tcp::serve(sockets.tcp, self.clone()) => never,
         }
     }
 
-    async fn serve_udp(self: &Arc<Self>, socket: Arc<UdpSocket>) -> Infallible {
+    async fn serve_udp(
+        self: &Arc<Self>,
+        socket: Arc<UdpSocket>,
+        mut forwards: Forwards,
+    ) -> Infallible {
         let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
-        let mut forwards = Forwards::default();
         let (mut cache, mut names) = (Cache::default(), self.names.clone());
         loop {
             let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
@@ -222,21 +197,21 @@ impl DnsProxy {
                 continue;
             }
 
-            if forwards.make_room() {
-                self.counts.count(QueryResult::Busy);
-            }
             let proxy = self.clone();
             let socket = socket.clone();
             let query = query.to_vec();
-            forwards.spawn(async move {
+            let pressure = Pressure::default();
+            forwards.spawn(pressure.clone(), async move {
                 let response = if is_early {
-                    proxy.wait_for_table().await;
-                    proxy.answer_or_forward(&query, Transport::Udp).await
+                    proxy.respond_when_loaded(&query, Transport::Udp, &pressure).await
                 } else {
-                    proxy.forward(&query, Transport::Udp).await
+                    proxy.forward(&query, Transport::Udp, &pressure).await
                 };
-                // The client retries if the response is lost.
-                drop(socket.send_to(&response, client).await);
+                // The client retries if the response is lost, or if there is none.
+                match response {
+                    Some(response) => drop(socket.send_to(&response, client).await),
+                    None => proxy.counts.count(QueryResult::Busy),
+                }
             });
         }
     }
@@ -311,10 +286,19 @@ impl DnsProxy {
         drop(timeout_at(self.started_at + MAX_STARTUP_DELAY, loaded).await);
     }
 
-    async fn answer_or_forward(&self, query: &[u8], transport: Transport) -> Vec<u8> {
+    /// Returns `None` if the query was abandoned.
+    async fn respond_when_loaded(
+        &self,
+        query: &[u8],
+        transport: Transport,
+        pressure: &Pressure,
+    ) -> Option<Vec<u8>> {
+        if self.is_early(query) {
+            pressure.abandon.run_until_cancelled(self.wait_for_table()).await?;
+        }
         match self.answer(query) {
-            Some((_, response)) => response,
-            None => self.forward(query, transport).await,
+            Some((_, response)) => Some(response),
+            None => self.forward(query, transport, pressure).await,
         }
     }
 
@@ -326,47 +310,74 @@ impl DnsProxy {
         self.control_planes.iter().any(|host| name.starts_with(host))
     }
 
+    /// Returns the best response of the servers, or `None` if the query was abandoned before it had a usable one.
+    async fn forward(
+        &self,
+        query: &[u8],
+        transport: Transport,
+        pressure: &Pressure,
+    ) -> Option<Vec<u8>> {
+        let mut best = None;
+        let ask = self.ask_servers(query, transport, &pressure.hurry, &mut best);
+        let is_abandoned = pressure.abandon.run_until_cancelled(ask).await.is_none();
+        match best {
+            Some(response) if !is_abandoned || !is_unusable(&response, query) => {
+                self.counts.count(QueryResult::Forwarded);
+                Some(response)
+            }
+            _ if is_abandoned => None,
+            _ => Some(self.fail(query)),
+        }
+    }
+
     /// Tries each server until one has a usable response, as a stub resolver does. A slow one can still answer
     /// after the next has been asked, and may know a name that the next does not.
-    async fn forward(&self, query: &[u8], transport: Transport) -> Vec<u8> {
+    ///
+    /// `best` holds the best response so far, also if the future is dropped.
+    async fn ask_servers(
+        &self,
+        query: &[u8],
+        transport: Transport,
+        hurry: &CancellationToken,
+        best: &mut Option<Vec<u8>>,
+    ) {
         let resolver = self.resolver.borrow().clone();
         let deadline = Instant::now() + resolver.response_timeout();
-        let mut servers = resolver.servers.iter().enumerate();
+        let mut servers = resolver.servers.iter().enumerate().peekable();
         let mut exchanges = FuturesUnordered::new();
         let mut pending = BTreeSet::new();
-        let mut last = None;
         loop {
             if let Some((position, server)) = servers.next() {
                 pending.insert(position);
                 exchanges.push(exchange(*server, query, transport).map(move |it| (position, it)));
             }
 
-            let Ok(finished) = timeout(resolver.head_start(), exchanges.next()).await else {
-                continue;
+            let head_start = hurry.run_until_cancelled(sleep(resolver.head_start()));
+            let finished = tokio::select! {
+                finished = exchanges.next() => finished,
+                _ = head_start, if servers.peek().is_some() => continue,
             };
-            let Some((position, response)) = finished else { break };
+            let Some((position, response)) = finished else { return };
             pending.remove(&position);
             let Some(response) = response else { continue };
 
             let code = response_code(&response);
             let is_usable = !is_unusable(&response, query);
-            last = Some(response);
+            *best = Some(response);
             if code == ResponseCode::NXDomain && pending.first().is_some_and(|it| *it < position) {
                 while let Ok(Some((_, other))) = timeout_at(deadline, exchanges.next()).await {
                     let Some(other) = other else { continue };
                     if response_code(&other) == ResponseCode::NoError && !is_referral(&other, query)
                     {
-                        last = Some(other);
-                        break;
+                        *best = Some(other);
+                        return;
                     }
                 }
             }
             if is_usable {
-                break;
+                return;
             }
         }
-        last.inspect(|_| self.counts.count(QueryResult::Forwarded))
-            .unwrap_or_else(|| self.fail(query))
     }
 }
 
@@ -375,10 +386,9 @@ impl tcp::Responder for DnsProxy {
         if !is_query(&query) {
             return Err(CloseReason::InvalidQuery);
         }
-        if self.is_early(&query) {
-            self.wait_for_table().await;
-        }
-        Ok(self.answer_or_forward(&query, Transport::Tcp).await)
+        // The limit on connections bounds these queries, so none is abandoned.
+        let response = self.respond_when_loaded(&query, Transport::Tcp, &Pressure::default()).await;
+        Ok(response.unwrap_or_else(|| self.fail(&query)))
     }
 }
 
@@ -458,6 +468,7 @@ mod tests {
     use super::*;
 
     const QUERY: [u8; HEADER_BYTES] = [0; HEADER_BYTES];
+    const CAPACITY: usize = 8;
 
     fn response(code: ResponseCode) -> [u8; HEADER_BYTES] {
         let mut response = QUERY;
@@ -474,6 +485,22 @@ mod tests {
         let known = [("api.mesh", Ipv4Addr::new(240, 0, 0, 2))];
         let names = watch::channel(Arc::new(NameTable::from_addresses(known.into_iter()))).1;
         DnsProxy::new(names, watch::channel(Arc::new(resolver)).1, QueryCounts::default(), |_| {})
+    }
+
+    async fn forward(proxy: &DnsProxy, query: &[u8]) -> Vec<u8> {
+        proxy.forward(query, Transport::Udp, &Pressure::default()).await.unwrap()
+    }
+
+    /// Runs `test` with a client of `proxy`, whose limit is [`CAPACITY`].
+    async fn with_client(proxy: DnsProxy, test: impl AsyncFnOnce(UdpSocket)) {
+        let proxy = Arc::new(proxy);
+        let listener = Arc::new(socket().await);
+        let client = socket().await;
+        client.connect(listener.local_addr().unwrap()).await.unwrap();
+        tokio::select! {
+            never = proxy.serve_udp(listener, Forwards::new(CAPACITY)) => match never {},
+            result = timeout(Duration::from_secs(60), test(client)) => result.unwrap(),
+        }
     }
 
     /// A proxy with two servers.
@@ -531,20 +558,43 @@ mod tests {
     async fn unanswered_queries_do_not_displace_a_new_one() {
         let server = socket().await;
         let servers = vec![server.local_addr().unwrap()];
-        let proxy = Arc::new(proxy(Resolver { servers, ..Resolver::default() }));
-        let listener = Arc::new(socket().await);
-        let client = socket().await;
-        client.connect(listener.local_addr().unwrap()).await.unwrap();
+        let proxy = proxy(Resolver { servers, ..Resolver::default() });
 
-        let forward_all = async {
-            for _ in 0..=MAX_FORWARDS {
+        with_client(proxy, async |client| {
+            for _ in 0..4 * CAPACITY {
                 client.send(&QUERY).await.unwrap();
                 receive(&server).await;
             }
-        };
-        tokio::select! {
-            never = proxy.serve_udp(listener) => match never {},
-            result = timeout(Duration::from_secs(60), forward_all) => result.unwrap(),
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    async fn every_query_of_a_burst_is_answered_while_the_first_server_is_down() {
+        const QUERIES: usize = 8 * CAPACITY;
+
+        // A denial is held back, because the first server may know the name.
+        for code in [ResponseCode::NoError, ResponseCode::NXDomain] {
+            let Fixture { proxy, first, second } = Fixture::new(Duration::from_secs(2)).await;
+            with_client(proxy, async |client| {
+                for sent in 0..QUERIES {
+                    client.send(&QUERY).await.unwrap();
+                    receive(&first).await;
+                    if sent >= CAPACITY {
+                        respond(&second, code).await;
+                    }
+                }
+                for _ in 0..CAPACITY {
+                    respond(&second, code).await;
+                }
+
+                for _ in 0..QUERIES {
+                    let mut received = [0; HEADER_BYTES];
+                    client.recv(&mut received).await.unwrap();
+                    assert_eq!(received, response(code));
+                }
+            })
+            .await;
         }
     }
 
@@ -552,7 +602,7 @@ mod tests {
     async fn slow_server_may_know_a_name_that_the_next_does_not() {
         let Fixture { proxy, first, second } = Fixture::new(SERVER_TIMEOUT).await;
 
-        let mut forward = std::pin::pin!(proxy.forward(&QUERY, Transport::Udp));
+        let mut forward = std::pin::pin!(forward(&proxy, &QUERY));
         let deny = respond(&second, ResponseCode::NXDomain);
         let (early, ()) = tokio::join!(timeout(MAX_HEAD_START * 3 / 2, &mut forward), deny);
         assert!(early.is_err(), "the second server's denial was returned at once");
@@ -569,7 +619,7 @@ mod tests {
 
         let refer = respond(&first, ResponseCode::NoError);
         let deny = timeout(SERVER_TIMEOUT, respond(&second, ResponseCode::NXDomain));
-        let (forwarded, (), _) = tokio::join!(proxy.forward(&query, Transport::Udp), refer, deny);
+        let (forwarded, (), _) = tokio::join!(forward(&proxy, &query), refer, deny);
         assert_eq!(forwarded, response(ResponseCode::NXDomain));
     }
 
@@ -579,8 +629,7 @@ mod tests {
 
         let reject = respond(&first, ResponseCode::NotImp);
         let answer = timeout(SERVER_TIMEOUT, respond(&second, ResponseCode::NoError));
-        let (forwarded, (), _) =
-            tokio::join!(proxy.forward(&QUERY, Transport::Udp), reject, answer);
+        let (forwarded, (), _) = tokio::join!(forward(&proxy, &QUERY), reject, answer);
         assert_eq!(forwarded, response(ResponseCode::NoError));
     }
 
@@ -593,7 +642,7 @@ mod tests {
             receive(&second).await;
             respond(&first, ResponseCode::NoError).await;
         };
-        let (forwarded, ()) = tokio::join!(proxy.forward(&QUERY, Transport::Udp), respond_late);
+        let (forwarded, ()) = tokio::join!(forward(&proxy, &QUERY), respond_late);
         assert_eq!(forwarded, response(ResponseCode::NoError));
     }
 }

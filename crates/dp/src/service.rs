@@ -344,7 +344,7 @@ fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use clap::{Args as _, Command, FromArgMatches as _};
+    use clap::{Command, FromArgMatches as _};
 
     use super::*;
     use crate::args::RunArgs;

@@ -209,7 +209,7 @@ impl UpstreamLimiter {
 
     /// Enforces the limits in the Envoy with process ID `pid`.
     pub(crate) async fn run(&self, pid: u32, admin: Admin) -> Infallible {
-        let Some(limit) = ProcessLimits::inherited() else { return std::future::pending().await };
+        let Some(limit) = ProcessLimits::inherited() else { std::future::pending().await };
         if self.proxy == SharedProxy::Egress && limit.files < MIN_SAFE_FILES {
             tracing::warn!(
                 limit = limit.files,

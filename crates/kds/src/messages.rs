@@ -7,6 +7,7 @@ pub(crate) use envoy_types::pb::envoy::service::discovery::v3::{
 };
 use envoy_types::pb::google::protobuf::Any;
 use envoy_types::pb::google::rpc::Status;
+use higuma_model::message;
 use prost::Message;
 
 use crate::batch::{MAX_REASON_CHARS, MAX_VERDICTS, Verdict};
@@ -27,33 +28,32 @@ const WILDCARD: &str = "*";
 
 /// Builds a wildcard subscription. `node` identifies the zone in both directions.
 pub(crate) fn subscription(direction: &Direction, type_url: &str) -> Request {
-    Request {
+    message!(Request {
         node: node(direction),
         type_url: type_url.to_owned(),
-        resource_names_subscribe: vec![WILDCARD.to_owned()],
-        ..Default::default()
-    }
+        resource_names_subscribe: vec![WILDCARD.to_owned()]
+    })
 }
 
 pub(crate) fn ack(direction: &Direction, type_url: &str, nonce: &str) -> Request {
-    Request {
+    message!(Request {
         node: node(direction),
         type_url: type_url.to_owned(),
-        response_nonce: nonce.to_owned(),
-        ..Default::default()
-    }
+        response_nonce: nonce.to_owned()
+    })
 }
 
 /// Builds a NACK, which repeats the subscription.
 pub(crate) fn nack(ack: Request, code: i32, message: String, verdicts: &[Verdict]) -> Request {
-    let detail =
-        |verdict: &Verdict| Any { type_url: VERDICT.to_owned(), value: verdict.encode_to_vec() };
+    let detail = |verdict: &Verdict| {
+        message!(Any { type_url: VERDICT.to_owned(), value: verdict.encode_to_vec() })
+    };
     let details = verdicts.iter().take(MAX_VERDICTS).map(detail).collect();
-    Request {
+    message!(Request {
         resource_names_subscribe: vec![WILDCARD.to_owned()],
-        error_detail: Some(Status { code, message, details }),
+        error_detail: Some(message!(Status { code, message, details })),
         ..ack
-    }
+    })
 }
 
 /// Summarizes rejected resources in one line.
@@ -76,22 +76,23 @@ pub(crate) fn response(direction: &Direction, type_url: &str, nonce: String) -> 
         Direction::ToZone(_) => "global".to_owned(),
         Direction::ToGlobal(zone) => zone.to_string(),
     };
-    Response {
+    message!(Response {
         type_url: type_url.to_owned(),
         nonce,
-        control_plane: Some(ControlPlane { identifier }),
-        ..Default::default()
-    }
+        control_plane: Some(message!(ControlPlane { identifier }))
+    })
 }
 
 pub(crate) fn commit_response(direction: &Direction, commit: &Commit, nonce: String) -> Response {
-    let resource = discovery::Resource {
+    let resource = message!(discovery::Resource {
         name: Commit::TYPE.to_owned(),
         version: commit.version.to_string(),
-        resource: Some(Any { type_url: COMMIT.to_owned(), value: commit.encode_to_vec() }),
-        ..Default::default()
-    };
-    Response { resources: vec![resource], ..response(direction, Commit::TYPE, nonce) }
+        resource: Some(message!(Any {
+            type_url: COMMIT.to_owned(),
+            value: commit.encode_to_vec()
+        }))
+    });
+    message!(Response { resources: vec![resource], ..response(direction, Commit::TYPE, nonce) })
 }
 
 /// Decodes the commit in a response of the Commit type.
@@ -101,5 +102,5 @@ pub(crate) fn decode_commit(response: &Response) -> Option<Commit> {
 }
 
 fn node(direction: &Direction) -> Option<Node> {
-    Some(Node { id: direction.zone().to_string(), ..Default::default() })
+    Some(message!(Node { id: direction.zone().to_string() }))
 }

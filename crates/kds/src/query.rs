@@ -133,9 +133,7 @@ pub(crate) async fn serve(
 ) -> Infallible {
     loop {
         match serve_stream(identity, inbox, channel.clone()).await {
-            Err(status) if status.code() == Code::Unimplemented => {
-                return std::future::pending().await;
-            }
+            Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
             result => tracing::debug!(?result, "query stream closed"),
         }
         tokio::time::sleep(REOPEN_DELAY).await;

@@ -20,7 +20,7 @@ mod state;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use higuma_model::{Changes, Kind, Snapshot};
+use higuma_model::{Changes, Kind, Snapshot, message};
 use prost::Message;
 
 use crate::batch::{MAX_BATCH_BYTES, Position, epoch_at, position_at, position_of};
@@ -426,11 +426,11 @@ impl Sender {
         let mut responses = Vec::new();
         for (kind, (resources, removed_resources)) in contents.by_kind {
             let nonce = self.next_nonce();
-            responses.push(Response {
+            responses.push(message!(Response {
                 resources,
                 removed_resources,
                 ..messages::response(&self.direction, kind.name(), nonce)
-            });
+            }));
         }
         let encoded: usize = responses.iter().map(Message::encoded_len).sum();
         let bytes = contents.bytes.max(encoded);

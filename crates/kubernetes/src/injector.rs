@@ -171,7 +171,13 @@ async fn respond(
         let (patch, warnings) = admit(&request, serde_json::to_value(&request.object)?).await?;
         let mut response = AdmissionResponse::from(&request);
         response.warnings = Some(warnings);
-        anyhow::Ok(if patch.is_empty() { response } else { response.with_patch(patch)? })
+        if patch.is_empty() {
+            return anyhow::Ok(response);
+        }
+
+        // kube has the patch type of an older release of json-patch.
+        let patch = serde_json::from_value(serde_json::to_value(patch)?)?;
+        Ok(response.with_patch(patch)?)
     };
     let denied = |error| AdmissionResponse::from(&request).deny(format!("{error:#}"));
     Json(admitted.await.unwrap_or_else(denied).into_review())

@@ -18,7 +18,7 @@ pub fn use_current_exe() {
     USE_CURRENT_EXE.store(true, Ordering::Relaxed);
 }
 
-/// Finds the `higuma` binary: `$HIGUMA`, or else beside the current executable or one level up.
+/// Finds the `higuma` binary: `$HIGUMA`, or else the [`build_artifact`].
 pub fn binary() -> Result<PathBuf> {
     if USE_CURRENT_EXE.load(Ordering::Relaxed) {
         return Ok(std::env::current_exe()?);
@@ -26,10 +26,19 @@ pub fn binary() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("HIGUMA") {
         return Ok(std::path::absolute(path)?);
     }
-    let current = std::env::current_exe()?;
-    let mut candidates = current.ancestors().skip(1).take(2).map(|dir| dir.join("higuma"));
-    let found = candidates.find(|path| path.is_file());
+    let found = build_artifact("higuma");
     found.context("higuma binary not found: run `cargo build -p higuma-cli` or set HIGUMA")
+}
+
+/// Finds a file of the build that the current executable is part of. `path` is relative to the profile's directory,
+/// such as `target/debug`.
+pub fn build_artifact(path: &str) -> Option<PathBuf> {
+    // Cargo puts a test in PROFILE/build/PACKAGE/HASH/out.
+    const MAX_DIRECTORIES: usize = 5;
+
+    let current = std::env::current_exe().ok()?;
+    let directories = current.ancestors().skip(1).take(MAX_DIRECTORIES);
+    directories.map(|directory| directory.join(path)).find(|path| path.is_file())
 }
 
 /// Prepares a `higuma` command that needs no lab. `args` is split at whitespace.

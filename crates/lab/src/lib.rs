@@ -73,7 +73,9 @@ mod wait;
 pub use backend::{Backend, Compose, Loopback, Namespaces};
 pub use clock::faketime_library;
 pub use endpoint::{Connection, Endpoint, Response};
-pub use exec::{Exec, Output, binary, command, higuma, strace_sync_delay, use_current_exe};
+pub use exec::{
+    Exec, Output, binary, build_artifact, command, higuma, strace_sync_delay, use_current_exe,
+};
 pub use lab::Lab;
 pub use link::Link;
 pub use network::Network;

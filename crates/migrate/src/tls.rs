@@ -14,9 +14,13 @@ pub(crate) fn config(pem: &str) -> Option<ClientConfig> {
         CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().ok()?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(pinned.iter().cloned());
-    let issued = WebPkiServerVerifier::builder(Arc::new(roots)).build().ok()?;
+    let provider = Arc::new(higuma_serve::crypto_provider());
+    let issued =
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().ok()?;
     let verifier = Arc::new(Verifier { pinned, issued });
-    let builder = ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier);
+    let builder = higuma_serve::client_config_builder()
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
     Some(builder.with_no_client_auth())
 }
 

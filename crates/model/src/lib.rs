@@ -26,6 +26,7 @@ mod names;
 mod origin;
 mod policy_scope;
 mod printable;
+mod protobuf;
 mod quota;
 mod reserved;
 pub mod resource;

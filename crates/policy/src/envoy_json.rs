@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::duration::{parse_go, parse_proto};
 use crate::violation::path;
 
-/// The API of `envoy-types`. `make generate` updates it.
+/// The API of the supported Envoy, from the `envoy-protos` dependency. `make generate` updates it.
 const DESCRIPTORS: &[u8] = include_bytes!("envoy.descriptors");
 
 /// JSON or bytes that are not the expected message.
@@ -157,8 +157,8 @@ mod tests {
             .other_options(["--filter-platform=host-tuple".to_owned()])
             .exec()
             .unwrap();
-        let package =
-            metadata.packages.iter().find(|package| *package.name == "envoy-types").unwrap();
+        let releases = metadata.packages.iter().filter(|package| *package.name == "envoy-types");
+        let package = releases.min_by_key(|package| &package.version).unwrap();
         let root = package.manifest_path.with_file_name("proto").into_std_path_buf();
         let mut includes: Vec<_> =
             root.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();

@@ -71,10 +71,10 @@ fn check_syntax(text: &str) -> Result<(), InvalidYaml> {
         }
 
         let opened = match event {
-            Event::MappingStart(..) => Some(Position::Key),
-            Event::SequenceStart(..) => Some(Position::Item),
-            Event::Scalar(..) | Event::Alias(_) => None,
-            Event::MappingEnd | Event::SequenceEnd => {
+            Event::MappingStart { .. } => Some(Position::Key),
+            Event::SequenceStart { .. } => Some(Position::Item),
+            Event::Scalar { .. } | Event::Alias { .. } => None,
+            Event::MappingEnd { .. } | Event::SequenceEnd { .. } => {
                 open.pop();
                 continue;
             }
@@ -85,7 +85,7 @@ fn check_syntax(text: &str) -> Result<(), InvalidYaml> {
             *position = match position {
                 Position::Item => Position::Item,
                 Position::Value => Position::Key,
-                Position::Key if matches!(event, Event::Scalar(..)) => Position::Value,
+                Position::Key if matches!(event, Event::Scalar { .. }) => Position::Value,
                 Position::Key => return Err(invalid("a key must be a scalar")),
             };
         }

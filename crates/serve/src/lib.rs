@@ -44,5 +44,8 @@ pub use rest::{Https, RestListeners};
 pub use slots::{RequestGuard, Slot};
 pub use tasks::Tasks;
 pub use throttle::Throttle;
-pub use transport::{ClientAuth, Transport, TransportPaths, install_crypto_provider};
+pub use transport::{
+    ClientAuth, Transport, TransportPaths, client_config_builder, crypto_provider,
+    install_crypto_provider,
+};
 pub use turns::Turns;

@@ -283,7 +283,7 @@ fn new_key() -> Result<KeyPair, PkiError> {
 }
 
 fn new_rsa_key(bits: u32) -> Result<KeyPair, PkiError> {
-    let key = rsa::RsaPrivateKey::new(&mut rsa::rand_core::OsRng, bits as usize);
+    let key = rsa::PrivateKey::new(&mut getrandom::SysRng, bits as usize);
     let key = key.map_err(|error| PkiError::Rsa(error.to_string()))?;
     let document = key.to_pkcs8_der().map_err(|error| PkiError::Rsa(error.to_string()))?;
     let der = PrivatePkcs8KeyDer::from(document.as_bytes());

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use rustls::crypto::CryptoProvider;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
 use rustls_pki_types::UnixTime;
 use tokio::sync::watch;
 
@@ -248,12 +248,27 @@ pub fn plaintext_allowed(binds: &[SocketAddr]) -> Result<(), TransportError> {
     }
 }
 
+/// Returns the TLS provider, which is ring. It has no post-quantum key exchange.
+#[expect(
+    deprecated,
+    reason = "ring also signs tokens and certificates, so it is the only provider"
+)]
+pub fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
+/// Starts a client configuration with [`crypto_provider`] and its default protocol versions.
+pub fn client_config_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(crypto_provider()));
+    builder.with_safe_default_protocol_versions().expect("invariant: ring supports TLS 1.2 and 1.3")
+}
+
 /// Installs ring as the process's TLS provider. Call it at the start of every `main` and in tests
 /// that use TLS through tonic or reqwest, which panic without one. Idempotent.
 pub fn install_crypto_provider() {
     if CryptoProvider::get_default().is_none() {
         // Another thread may have installed the same provider first.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(crypto_provider().install_default());
     }
 }
 

@@ -41,7 +41,7 @@ const PUBLIC_LABEL: &str = "RSA PUBLIC KEY";
 /// Fails if the random number generator is unavailable.
 pub fn generate() -> Result<String, KeyError> {
     let failed = |cause: &dyn std::fmt::Display| KeyError::Generation(cause.to_string());
-    let key = rsa::RsaPrivateKey::new(&mut rsa::rand_core::OsRng, KEY_BITS);
+    let key = rsa::PrivateKey::new(&mut getrandom::SysRng, KEY_BITS);
     let der = key.map_err(|error| failed(&error))?.to_pkcs1_der();
     let der = der.map_err(|error| failed(&error))?;
     let pair = RsaKeyPair::from_der(der.as_bytes()).map_err(|error| failed(&error))?;

@@ -12,6 +12,7 @@ use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::Secret;
 use envoy_types::pb::google::protobuf::Any;
 use higuma_model::hostname::Hostname;
+use higuma_model::message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use prost::{Message, Name};
 use sha2::{Digest, Sha256};
@@ -156,7 +157,7 @@ impl Encoded {
         refs: References,
     ) -> Arc<Self> {
         Arc::new(Self {
-            head: Any { type_url: ResourceType::Listener.url(), value: Vec::new() },
+            head: message!(Any { type_url: ResourceType::Listener.url(), value: Vec::new() }),
             shared: None,
             version,
             refs,
@@ -174,7 +175,7 @@ impl Encoded {
         if let Some(successor) = &self.successor {
             return successor.encode();
         }
-        Any { type_url: self.head.type_url.clone(), value: self.parts().concat() }
+        message!(Any { type_url: self.head.type_url.clone(), value: self.parts().concat() })
     }
 
     /// Returns the size of the encoded resource in bytes, or an upper bound.
@@ -310,7 +311,7 @@ mod tests {
         let [a, b] = ["a", "b"].map(|name| {
             let (name, stat_prefix) = (name.to_owned(), "shared".to_owned());
             let address = Some(Default::default());
-            let listener = Listener { name, address, stat_prefix, ..Listener::default() };
+            let listener = message!(Listener { name, address, stat_prefix });
             let encoded = Encoded::new(listener.clone(), References::default());
             assert_eq!(encoded.any(), pack(listener));
             encoded.shared.clone().unwrap()

@@ -166,6 +166,7 @@ impl RejectedServices {
 #[cfg(test)]
 mod tests {
     use envoy_types::pb::envoy::config::cluster::v3::Cluster;
+    use higuma_model::message;
 
     use super::*;
     use crate::config::{Config, References};
@@ -173,7 +174,7 @@ mod tests {
 
     fn cluster(content: &str) -> Arc<Encoded> {
         let refs = References { mesh: Some("a".into()), ..References::default() };
-        Encoded::new(Cluster { name: content.to_owned(), ..Cluster::default() }, refs)
+        Encoded::new(message!(Cluster { name: content.to_owned() }), refs)
     }
 
     #[test]

@@ -17,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Runs on the leader.
 pub(super) async fn run(zone: &Zone) -> Infallible {
     let Some(global) = zone.global.get().filter(|_| zone.replicas.is_some()) else {
-        return std::future::pending().await;
+        std::future::pending().await
     };
 
     loop {

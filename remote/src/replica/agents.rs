@@ -13,7 +13,7 @@ use higuma_api::query::{
     ProxyId, ProxyStatus, QueryError, Reply, TRAFFIC_INTERVAL, TRAFFIC_NONCE, Versions,
     ZoneTraffic, decode_reply, encode,
 };
-use higuma_model::{Key, Kind, printable};
+use higuma_model::{Key, Kind, message, printable};
 use higuma_serve::pki::CertInfo;
 use higuma_xds::{Nack, Proxy, World};
 use serde_json::Value;
@@ -167,8 +167,8 @@ impl Agent {
         loop {
             if let Some((nonce, name)) = lock(&self.state).unsent.pop_front() {
                 let (type_url, resources) =
-                    (AGENT_TYPE_URL.to_owned(), vec![Resource { name, ..Resource::default() }]);
-                return DeltaDiscoveryResponse { type_url, nonce, resources, ..Default::default() };
+                    (AGENT_TYPE_URL.to_owned(), vec![message!(Resource { name })]);
+                return message!(DeltaDiscoveryResponse { type_url, nonce, resources });
             }
             self.has_query.notified().await;
         }

@@ -10,6 +10,7 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 use envoy_types::pb::google::protobuf::{self, Struct, value::Kind};
 use futures::channel::mpsc;
 use futures::{StreamExt as _, stream};
+use higuma_model::message;
 use higuma_serve::pki::CertInfo;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status, Streaming};
@@ -72,17 +73,15 @@ impl Client {
             ("higuma.instance", self.instance.clone()),
         ];
         let fields = fields.map(|(key, text)| {
-            (key.to_owned(), protobuf::Value { kind: Some(Kind::StringValue(text)) })
+            (key.to_owned(), message!(protobuf::Value { kind: Some(Kind::StringValue(text)) }))
         });
-        let first = DeltaDiscoveryRequest {
-            node: Some(Node {
-                metadata: Some(Struct { fields: fields.into() }),
-                ..Node::default()
-            }),
+        let first = message!(DeltaDiscoveryRequest {
+            node: Some(message!(Node {
+                metadata: Some(message!(Struct { fields: fields.into() }))
+            })),
             type_url: higuma_xds::ResourceType::Secret.url(),
-            resource_names_subscribe: vec!["identity_cert:secret:default".to_owned()],
-            ..Default::default()
-        };
+            resource_names_subscribe: vec!["identity_cert:secret:default".to_owned()]
+        });
         let (requests, later) = mpsc::unbounded();
         let mut request = tonic::Request::new(stream::iter([first]).chain(later));
         request.metadata_mut().insert("authorization", self.token.parse().unwrap());

@@ -7,6 +7,7 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 };
 use envoy_types::pb::google::protobuf::{self, Struct, value::Kind};
 use futures::{StreamExt as _, stream};
+use higuma_model::message;
 use higuma_serve::axum::body::Bytes;
 use http_body_util::BodyExt as _;
 use prost::Message as _;
@@ -50,14 +51,13 @@ fn first_request(document: &Value, padding: [usize; 2]) -> DeltaDiscoveryRequest
         ("padding", "x".repeat(padding[0])),
     ];
     let fields = fields.map(|(key, text)| {
-        (key.to_owned(), protobuf::Value { kind: Some(Kind::StringValue(text)) })
+        (key.to_owned(), message!(protobuf::Value { kind: Some(Kind::StringValue(text)) }))
     });
-    DeltaDiscoveryRequest {
-        node: Some(Node { metadata: Some(Struct { fields: fields.into() }), ..Node::default() }),
+    message!(DeltaDiscoveryRequest {
+        node: Some(message!(Node { metadata: Some(message!(Struct { fields: fields.into() })) })),
         type_url: "type.googleapis.com/envoy.config.cluster.v3.Cluster".to_owned(),
-        resource_names_subscribe: vec!["*".to_owned(), "x".repeat(padding[1])],
-        ..DeltaDiscoveryRequest::default()
-    }
+        resource_names_subscribe: vec!["*".to_owned(), "x".repeat(padding[1])]
+    })
 }
 
 async fn connect(zone: &Zone) -> Channel {

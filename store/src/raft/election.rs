@@ -184,7 +184,8 @@ impl Elections {
         &self,
         mut request: VoteRequest<Types>,
     ) -> Result<VoteResponse<Types>, RaftError<Types>> {
-        request.leadership_transfer = true;
+        // The lease does not apply to an election that its holder has authorized.
+        request.leadership_transfer_from = Some(self.state().await?.vote);
         self.raft.vote(request).await
     }
 

@@ -134,7 +134,7 @@ impl Forwarder {
         let session = self.stream(first, client, &mut in_flight);
         let result = while_leading(&raft, leader, session).await;
         let result = result.unwrap_or_else(|reason| ProposalResult::Unknown(reason).into());
-        self.unary_leader = Some(leader).filter(|_| matches!(result, ForwardResult::UnaryOnly));
+        self.unary_leader = matches!(result, ForwardResult::UnaryOnly).then_some(leader);
         for waiter in in_flight.into_iter().flatten() {
             waiter.reply(result.clone());
         }

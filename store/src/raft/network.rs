@@ -16,7 +16,7 @@ use openraft::network::{
     Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential,
 };
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tokio::time::Instant;
@@ -270,7 +270,7 @@ impl PeerConnection {
         let request = proto::VoteRequest {
             vote: Some(rpc.vote.into()),
             last: rpc.last_log_id.map(Into::into),
-            leadership_transfer: rpc.leadership_transfer,
+            leadership_transfer: rpc.leadership_transfer_from.is_some(),
             pre_vote,
         };
         let reply = self
@@ -308,8 +308,11 @@ impl RaftNetworkV2<Types> for PeerConnection {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> AppendResult {
         use proto::append_reply::Result as Wire;
+
+        let previous = rpc.prev_log_id;
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
         let request = replication::encode_request(rpc);
         let reply = self
             .call(RPCTypes::AppendEntries, &option, |mut client| async move {
@@ -317,12 +320,14 @@ impl RaftNetworkV2<Types> for PeerConnection {
             })
             .await?;
         Ok(match reply.result.ok_or_else(|| malformed("append reply"))? {
-            Wire::Success(_) => AppendEntriesResponse::Success,
-            Wire::Partial(partial) => {
-                AppendEntriesResponse::PartialSuccess(partial.last.map(Into::into))
+            Wire::Success(_) => Ok(last),
+            Wire::Partial(partial) => Ok(partial.last.map(Into::into)),
+            Wire::Conflict(_) | Wire::ConflictAt(_) => {
+                // An append at the start of the log cannot conflict.
+                let log_id = previous.ok_or_else(|| malformed("append reply"))?;
+                Err(AppendError::Conflict { log_id, hint: None })
             }
-            Wire::Conflict(_) | Wire::ConflictAt(_) => AppendEntriesResponse::Conflict,
-            Wire::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+            Wire::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
         })
     }
 

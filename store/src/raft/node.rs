@@ -11,6 +11,7 @@ use futures::stream::{self, StreamExt as _};
 use higuma_model::{ClusterId, Outcome};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
+use openraft::raft::WriteOption;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -247,7 +248,8 @@ impl RaftNode {
             Err(reason) => return vec![ProposalResult::Busy(reason); count],
         };
 
-        let responses = match self.raft.client_write_many(commands.into_iter().map(Command)).await {
+        let commands = commands.into_iter().map(Command);
+        let responses = match self.raft.client_write_many(commands, WriteOption::default()).await {
             Ok(responses) => responses,
             Err(fatal) => stream::once(future::ready(Err(fatal))).boxed(),
         };

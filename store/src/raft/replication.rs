@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use futures::{Stream, StreamExt as _, future, stream};
 use openraft::base::BoxStream;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -29,7 +29,7 @@ use crate::proto::append_reply::{Partial, Result as Wire};
 /// 300 ms. HTTP/2 flow control bounds their size.
 const MAX_INFLIGHT_APPENDS: usize = 128;
 
-pub(super) type AppendResult = Result<StreamAppendResult<Types>, RPCError<Types>>;
+pub(super) type AppendResult = Result<openraft::raft::AppendResult<Types>, RPCError<Types>>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AppendKind {
@@ -149,8 +149,8 @@ pub(super) fn encode_request(append: AppendEntriesRequest<Types>) -> proto::Appe
 fn decode_reply(reply: proto::AppendReply) -> AppendResult {
     Ok(match reply.result {
         Some(Wire::Partial(partial)) => Ok(partial.last.map(Into::into)),
-        Some(Wire::ConflictAt(id)) => Err(StreamAppendError::Conflict(id.into())),
-        Some(Wire::HigherVote(vote)) => Err(StreamAppendError::HigherVote(vote.into())),
+        Some(Wire::ConflictAt(id)) => Err(AppendError::Conflict { log_id: id.into(), hint: None }),
+        Some(Wire::HigherVote(vote)) => Err(AppendError::HigherVote(vote.into())),
         Some(Wire::Success(_) | Wire::Conflict(_)) | None => {
             return Err(malformed("append stream response"));
         }
@@ -171,8 +171,8 @@ pub(super) fn serve_append_stream(
         let response = response.map_err(|fatal| Status::internal(fatal.to_string()))?;
         let result = match response {
             Ok(last) => Wire::Partial(Partial { last: last.map(Into::into) }),
-            Err(StreamAppendError::Conflict(id)) => Wire::ConflictAt(id.into()),
-            Err(StreamAppendError::HigherVote(vote)) => Wire::HigherVote(vote.into()),
+            Err(AppendError::Conflict { log_id, hint: _ }) => Wire::ConflictAt(log_id.into()),
+            Err(AppendError::HigherVote(vote)) => Wire::HigherVote(vote.into()),
         };
         Ok(proto::AppendReply { result: Some(result), sync_micros: 0 })
     })

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use openraft::raft::{AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{AppendError, TransferLeaderRequest, VoteRequest};
 use prost::bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataValue;
@@ -133,21 +133,20 @@ impl raft_server::Raft for Service {
         &self,
         request: Request<proto::AppendRequest>,
     ) -> Result<Response<proto::AppendReply>, Status> {
-        use proto::append_reply::{Partial, Result as Wire};
+        use proto::append_reply::Result as Wire;
+
         let raft_node = self.validate_request(&request)?;
-        let reply = if raft_node.accept_heartbeat(request.get_ref()) {
-            Ok(AppendEntriesResponse::Success)
+        let result = if raft_node.accept_heartbeat(request.get_ref()) {
+            Wire::Success(true)
         } else {
             let append = replication::decode_request(request.into_inner())?;
-            raft_node.raft.append_entries(append).await
-        };
-        let result = match reply.map_err(|error| Status::internal(error.to_string()))? {
-            AppendEntriesResponse::Success => Wire::Success(true),
-            AppendEntriesResponse::PartialSuccess(last) => {
-                Wire::Partial(Partial { last: last.map(Into::into) })
+            let reply = raft_node.raft.append_entries(append).await;
+            match reply.map_err(|error| Status::internal(error.to_string()))? {
+                // A follower accepts all entries or none.
+                Ok(_last) => Wire::Success(true),
+                Err(AppendError::Conflict { .. }) => Wire::Conflict(true),
+                Err(AppendError::HigherVote(vote)) => Wire::HigherVote(vote.into()),
             }
-            AppendEntriesResponse::Conflict => Wire::Conflict(true),
-            AppendEntriesResponse::HigherVote(vote) => Wire::HigherVote(vote.into()),
         };
         let sync_micros = micros(raft_node.log_counters.sync_time());
         Ok(Response::new(proto::AppendReply { result: Some(result), sync_micros }))

@@ -75,8 +75,7 @@ impl fmt::Display for Payload {
 
 impl RaftPayload for Payload {
     type D = Command;
-    type NodeId = NodeId;
-    type Node = Peer;
+    type Membership = MembershipConfig;
 
     fn blank() -> Self {
         let nonce = getrandom::u64().expect("invariant: the OS random source is available");

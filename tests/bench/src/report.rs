@@ -1,5 +1,4 @@
 //! Markdown output of results, and their recording in `docs/benchmarks.md`.
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "command output")]
 
 use std::fmt::Display;
 use std::fs;

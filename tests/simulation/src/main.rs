@@ -55,7 +55,6 @@ async fn main() -> anyhow::Result<ExitCode> {
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-#[expect(clippy::print_stdout, reason = "command output")]
 async fn simulate(runner: &Runner, args: &Args) -> anyhow::Result<bool> {
     let seeds = args.from..args.from.saturating_add(args.seeds);
     let seeds: Vec<u64> = REGRESSIONS.iter().copied().chain(seeds).collect();
@@ -88,7 +87,6 @@ async fn simulate(runner: &Runner, args: &Args) -> anyhow::Result<bool> {
     Ok(failed.is_empty())
 }
 
-#[expect(clippy::print_stdout, reason = "command output")]
 async fn find_mutants(runner: &Runner, from: u64) -> anyhow::Result<bool> {
     let mut all_found = true;
     for (flag, mutant, max_seeds) in MUTANTS {

@@ -45,11 +45,13 @@ pub(super) fn entries(name: &str, text: &str) -> Result<Vec<Entry>, String> {
     let mut reader = Reader { name, parser: Parser::new_from_str(text) };
     loop {
         match reader.next()? {
-            (Event::StreamStart | Event::DocumentStart(..), _) => {}
-            (Event::StreamEnd, _) => return Ok(Vec::new()),
-            (Event::MappingStart(..), _) => break,
+            (Event::StreamStart { .. } | Event::DocumentStart { .. }, _) => {}
+            (Event::StreamEnd { .. }, _) => return Ok(Vec::new()),
+            (Event::MappingStart { .. }, _) => break,
             // The document is empty or contains only comments.
-            (Event::Scalar(text, ScalarStyle::Plain, ..), _) if is_null(&text) => {
+            (Event::Scalar { value: text, style: ScalarStyle::Plain { .. }, .. }, _)
+                if is_null(&text) =>
+            {
                 return Ok(Vec::new());
             }
             (_, span) => {
@@ -61,8 +63,8 @@ pub(super) fn entries(name: &str, text: &str) -> Result<Vec<Entry>, String> {
     let entries = reader.map()?;
     loop {
         match reader.next()? {
-            (Event::StreamEnd, _) => return Ok(entries),
-            (Event::DocumentStart(..), span) => {
+            (Event::StreamEnd { .. }, _) => return Ok(entries),
+            (Event::DocumentStart { .. }, span) => {
                 return Err(reader.error_at(span, "expected a single YAML document"));
             }
             _ => {}
@@ -80,7 +82,7 @@ impl<'a> Reader<'a> {
         let name = self.name;
         loop {
             return match self.parser.next_event() {
-                Some(Ok((Event::Comment(..), _))) => continue,
+                Some(Ok((Event::Comment { .. }, _))) => continue,
                 Some(Ok(event)) => Ok(event),
                 Some(Err(error)) => {
                     Err(format!("{name}:{}: {}", error.marker().line(), error.info()))
@@ -98,8 +100,8 @@ impl<'a> Reader<'a> {
         let mut entries: Vec<Entry> = Vec::new();
         loop {
             let (key, span) = match self.next()? {
-                (Event::MappingEnd, _) => return Ok(entries),
-                (Event::Scalar(key, ..), span) => (key.into_owned(), span),
+                (Event::MappingEnd { .. }, _) => return Ok(entries),
+                (Event::Scalar { value: key, .. }, span) => (key.into_owned(), span),
                 (_, span) => return Err(self.error_at(span, "key must be a flag name")),
             };
             if let Some(previous) = entries.iter().find(|entry| entry.key == key) {
@@ -115,15 +117,15 @@ impl<'a> Reader<'a> {
     fn values(&mut self, key: &str) -> Result<Vec<String>, String> {
         let type_error = format!("{key} must be a value or a list of values");
         match self.next()? {
-            (Event::Scalar(text, style, ..), span) => {
+            (Event::Scalar { value: text, style, .. }, span) => {
                 Ok(vec![self.value(key, &text, style, span)?])
             }
-            (Event::SequenceStart(..), _) => {
+            (Event::SequenceStart { .. }, _) => {
                 let mut values = Vec::new();
                 loop {
                     match self.next()? {
-                        (Event::SequenceEnd, _) => return Ok(values),
-                        (Event::Scalar(text, style, ..), span) => {
+                        (Event::SequenceEnd { .. }, _) => return Ok(values),
+                        (Event::Scalar { value: text, style, .. }, span) => {
                             values.push(self.value(key, &text, style, span)?);
                         }
                         (_, span) => return Err(self.error_at(span, &type_error)),
@@ -142,7 +144,7 @@ impl<'a> Reader<'a> {
         style: ScalarStyle,
         span: Span,
     ) -> Result<String, String> {
-        if style == ScalarStyle::Plain && is_null(text) {
+        if matches!(style, ScalarStyle::Plain { .. }) && is_null(text) {
             let message = format!("{key} has no value; set one or remove the key");
             return Err(self.error_at(span, &message));
         }

@@ -38,7 +38,7 @@ impl Node {
         let mut events = Events { parser: Parser::new_from_str(text), lines_before };
         loop {
             match events.next()? {
-                (Event::StreamStart | Event::DocumentStart(..), _) => {}
+                (Event::StreamStart { .. } | Event::DocumentStart { .. }, _) => {}
                 (event, span) => return events.node(event, span, 0),
             }
         }
@@ -76,7 +76,7 @@ impl<'a> Events<'a> {
     fn next(&mut self) -> Option<(Event<'a>, Span)> {
         loop {
             match self.parser.next_event()?.ok()? {
-                (Event::Comment(..), _) => {}
+                (Event::Comment { .. }, _) => {}
                 event => return Some(event),
             }
         }
@@ -88,23 +88,25 @@ impl<'a> Events<'a> {
         }
         let location = self.location(span);
         let content = match event {
-            Event::Scalar(..) | Event::Alias(_) => Content::Leaf,
-            Event::SequenceStart(..) => {
+            Event::Scalar { .. } | Event::Alias { .. } => Content::Leaf,
+            Event::SequenceStart { .. } => {
                 let mut items = Vec::new();
                 loop {
                     match self.next()? {
-                        (Event::SequenceEnd, _) => break,
+                        (Event::SequenceEnd { .. }, _) => break,
                         (event, span) => items.push(self.node(event, span, depth + 1)?),
                     }
                 }
                 Content::List(items)
             }
-            Event::MappingStart(..) => {
+            Event::MappingStart { .. } => {
                 let mut entries = Vec::new();
                 loop {
                     let (key, position) = match self.next()? {
-                        (Event::MappingEnd, _) => break,
-                        (Event::Scalar(text, ..), span) => (text.into_owned(), self.location(span)),
+                        (Event::MappingEnd { .. }, _) => break,
+                        (Event::Scalar { value: text, .. }, span) => {
+                            (text.into_owned(), self.location(span))
+                        }
                         _ => return None,
                     };
                     let (event, span) = self.next()?;

@@ -134,8 +134,9 @@ impl Credentials {
         }
         higuma_serve::install_crypto_provider();
         let verifier = Arc::new(Verifier::new(roots, trust.clone()));
-        let builder =
-            ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier);
+        let builder = higuma_serve::client_config_builder()
+            .dangerous()
+            .with_custom_certificate_verifier(verifier);
         let mut config = match &self.certificate {
             None => builder.with_no_client_auth(),
             Some([certificate, key]) => {

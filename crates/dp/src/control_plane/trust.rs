@@ -99,7 +99,7 @@ pub(super) struct Verifier {
 
 impl Verifier {
     pub(super) fn new(roots: RootCertStore, trust: Arc<Trust>) -> Self {
-        let algorithms = crypto::ring::default_provider().signature_verification_algorithms;
+        let algorithms = higuma_serve::crypto_provider().signature_verification_algorithms;
         Self { roots, trust, algorithms }
     }
 }

@@ -6,17 +6,18 @@ use std::io::{self, BufWriter, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use bincode::Options;
+use bincode::config::Config;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// bincode is not self-describing: change the version whenever a stored type changes.
 const MAGIC: &[u8; 8] = b"HIGUMA01";
 /// Twice the limit on cached resources, which leaves room for their names and the bootstrap.
-const MAX_BYTES: u64 = 64 << 20;
+const MAX_BYTES: usize = 64 << 20;
 
-fn codec() -> impl Options {
-    bincode::DefaultOptions::new().with_fixint_encoding().with_limit(MAX_BYTES)
+/// Little-endian integers of fixed width. The limit applies only to decoding.
+fn codec() -> impl Config {
+    bincode::config::legacy().with_limit::<MAX_BYTES>()
 }
 
 /// Reads a file. One that is missing or unusable yields `None`; the latter is logged.
@@ -34,13 +35,18 @@ fn decode<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
     if metadata.uid() != rustix::process::geteuid().as_raw() || metadata.mode() & 0o022 != 0 {
         return Err(io::Error::other("another user owns it or can write to it"));
     }
-    let bytes = higuma_files::read(path, MAX_BYTES)?;
+    let bytes = higuma_files::read(path, MAX_BYTES as u64)?;
     let parts = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_last_chunk);
     let (payload, checksum) = parts.ok_or_else(|| io::Error::other("unknown format"))?;
     if *checksum != crc32fast::hash(payload).to_le_bytes() {
         return Err(io::Error::other("checksum mismatch"));
     }
-    codec().deserialize(payload).map_err(io::Error::other)
+    let (value, length) =
+        bincode::serde::decode_from_slice(payload, codec()).map_err(io::Error::other)?;
+    if length != payload.len() {
+        return Err(io::Error::other("trailing bytes"));
+    }
+    Ok(value)
 }
 
 /// Replaces a file atomically and durably, with mode 0600.
@@ -51,7 +57,12 @@ pub(super) fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
     file.write_all(MAGIC)?;
     // Streamed, to avoid a second copy of the configuration in memory.
     let mut writer = BufWriter::new(Checksummed(file, crc32fast::Hasher::new()));
-    codec().serialize_into(&mut writer, value).map_err(io::Error::other)?;
+    let length = bincode::serde::encode_into_std_write(value, &mut writer, codec())
+        .map_err(io::Error::other)?;
+    if length > MAX_BYTES {
+        remove(&temporary)?;
+        return Err(io::Error::other(format!("the state exceeds {MAX_BYTES} bytes")));
+    }
     let Checksummed(mut file, checksum) = writer.into_inner()?;
     file.write_all(&checksum.finalize().to_le_bytes())?;
     file.sync_all()?;
@@ -88,6 +99,17 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    #[test]
+    fn format_is_stable() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("state.bin");
+        write(&path, &(Some(258_u32), "ab")).unwrap();
+
+        let payload = b"\x01\x02\x01\0\0\x02\0\0\0\0\0\0\0ab";
+        let checksum = crc32fast::hash(payload).to_le_bytes();
+        assert_eq!(fs::read(&path).unwrap(), [&b"HIGUMA01"[..], payload, &checksum].concat());
+    }
 
     #[test]
     fn ignores_corrupt_truncated_or_writable_file() {

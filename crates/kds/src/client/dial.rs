@@ -256,6 +256,7 @@ mod tests {
 
     #[test]
     fn scheme_must_match_tls_config() {
+        #[expect(deprecated, reason = "ring is the only TLS provider")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

@@ -41,9 +41,7 @@ pub(super) async fn run(
                 // Report at two thirds of the interval to leave a margin for lost reports.
                 (requested * 2 / 3).clamp(MIN_INTERVAL, MAX_INTERVAL)
             }
-            Err(status) if status.code() == Code::Unimplemented => {
-                return futures::future::pending().await;
-            }
+            Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
             Err(status) => {
                 tracing::debug!(%status, "failed to send progress report");
                 DEFAULT_INTERVAL

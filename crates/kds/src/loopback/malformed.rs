@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::{Buf, BufMut, Bytes};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use higuma_model::message;
 use higuma_testkit::poll_until;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -128,12 +129,11 @@ async fn global_survives_malformed_input() {
     let mut socket = TcpStream::connect(&node.address).await.unwrap();
     // The peer may close the connection early.
     socket.write_all(&noise(100_000)).await.ok();
-    let large = Response {
+    let large = message!(Response {
         type_url: "Dataplane".to_owned(),
-        removed_resources: vec!["x".repeat(500_000)],
-        ..Default::default()
-    };
-    let unknown = Response { type_url: "Nothing".to_owned(), ..Default::default() };
+        removed_resources: vec!["x".repeat(500_000)]
+    });
+    let unknown = message!(Response { type_url: "Nothing".to_owned() });
     let incomplete = Commit { entries: 7, ..Commit::default() };
     let at = Position { cluster: ZONE_STORE, epoch: 1, version: 3 };
     let incomplete = Commit { entries: incomplete.entries, ..Commit::at(at, Step::Batch) };
@@ -243,13 +243,14 @@ async fn wait_for_error(config: Client, tasks: &mut JoinSet<()>, expected: &str)
 
 #[tokio::test]
 async fn zone_survives_malformed_input() {
-    let removal = |entry: &str, name: &str| Response {
-        type_url: entry.to_owned(),
-        removed_resources: vec![name.to_owned()],
-        nonce: "1".to_owned(),
-        ..Default::default()
+    let removal = |entry: &str, name: &str| {
+        message!(Response {
+            type_url: entry.to_owned(),
+            removed_resources: vec![name.to_owned()],
+            nonce: "1".to_owned()
+        })
     };
-    let broken = Response { type_url: Commit::TYPE.to_owned(), ..Default::default() };
+    let broken = message!(Response { type_url: Commit::TYPE.to_owned() });
     for (case, responses, expected) in [
         ("an empty commit", vec![broken], "malformed commit"),
         ("batch before the handshake", vec![commit(Step::Batch, 9)], "protocol"),

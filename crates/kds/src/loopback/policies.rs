@@ -1,6 +1,6 @@
 //! Tests of zone-owned policies and ingresses, which sync to the global and from there to other zones.
 
-use higuma_model::{ClusterVersion, Key, Labels, Resource, Spec, labels, zone_copy_key};
+use higuma_model::{ClusterVersion, Key, Labels, Resource, Spec, labels, message, zone_copy_key};
 use serde_json::json;
 
 use super::*;
@@ -32,7 +32,10 @@ fn receive(zone: &str, encoding: &Direction, resource: &Resource) -> ValidatedBa
     let (direction, mut staged) = (Direction::ToGlobal(zone.into()), StagedBatch::default());
     let response = messages::response(&direction, resource.key.kind().name(), String::new());
     staged
-        .add(Response { resources: vec![encode(encoding, resource).unwrap()], ..response })
+        .add(message!(Response {
+            resources: vec![encode(encoding, resource).unwrap()],
+            ..response
+        }))
         .unwrap();
     staged.validate(&direction, &global().latest(), PruneMode::Never, &Default::default())
 }

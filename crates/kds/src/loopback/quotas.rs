@@ -2,7 +2,7 @@
 
 use higuma_model::testing::{dataplane, zone_ingress};
 use higuma_model::{
-    DEFAULT_QUOTA_BYTES, Quotas, Resource, SyncBatch, Timestamp, Upstream, zone_copy_key,
+    DEFAULT_QUOTA_BYTES, Quotas, Resource, SyncBatch, Timestamp, Upstream, message, zone_copy_key,
 };
 
 use super::*;
@@ -19,7 +19,7 @@ fn receive(state: &Snapshot, quota: &str, resources: &[Resource]) -> ValidatedBa
     for resource in resources {
         let response = messages::response(&direction, resource.key.kind().name(), String::new());
         let resources = vec![encode(&direction, resource).unwrap()];
-        staged.add(Response { resources, ..response }).unwrap();
+        staged.add(message!(Response { resources, ..response })).unwrap();
     }
 
     let quotas = Arc::new(Quotas::new(DEFAULT_QUOTA_BYTES, vec![quota.parse().unwrap()]));

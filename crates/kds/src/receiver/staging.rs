@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use envoy_types::pb::envoy::service::discovery::v3::Resource as Entry;
-use higuma_model::{Key, Kind, Principal, Quotas, Resource, SendingZone, Snapshot, digest, labels};
+use higuma_model::{
+    Key, Kind, Principal, Quotas, Resource, SendingZone, Snapshot, digest, labels, message,
+};
 use prost::Message;
 
 use super::ReceiveError;
@@ -70,10 +72,10 @@ pub(super) fn inventory_of(
     };
     let versions: HashMap<String, String> =
         synced.map(|r| (format!("{}.{}", r.key.name(), r.key.mesh()), version_tag(r))).collect();
-    Request {
+    message!(Request {
         initial_resource_versions: versions,
         ..messages::subscription(direction, kind.name())
-    }
+    })
 }
 
 impl StagedBatch {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::stream::{self, BoxStream, StreamExt};
-use higuma_model::{Resource, Snapshot};
+use higuma_model::{Resource, Snapshot, message};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
@@ -74,7 +74,7 @@ impl Owned for OwnedService {
             let entries = part.iter().map(|resource| wire::encode_for_owner(resource));
             let resources = entries.collect::<Result<_, _>>();
             let resources = resources.map_err(|error| Status::internal(error.to_string()))?;
-            Ok(List { resources, ..messages::response(&direction, kind, String::new()) })
+            Ok(message!(List { resources, ..messages::response(&direction, kind, String::new()) }))
         });
         Ok(Response::new(stream::iter(lists).boxed()))
     }

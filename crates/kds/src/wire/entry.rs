@@ -9,7 +9,8 @@ use envoy_types::pb::google::protobuf::{self, Any, Struct};
 use higuma_model::resource::labels;
 use higuma_model::spec::{Dataplane, Mesh, ZoneIngress};
 use higuma_model::{
-    Audience, Author, Kind, Labels, MAX_RESOURCE_BYTES, Owner, Resource, SpecDecodeError, Timestamp,
+    Audience, Author, Kind, Labels, MAX_RESOURCE_BYTES, Owner, Resource, SpecDecodeError,
+    Timestamp, message,
 };
 use prost::Message;
 
@@ -80,13 +81,15 @@ fn entry(
         spec: Some(spec::to_any(key.kind(), &resource.spec)?),
         status,
     };
-    Ok(discovery::Resource {
+    Ok(message!(discovery::Resource {
         name: entry_name,
         version: resource.version.to_string(),
-        resource: Some(Any { type_url: KUMA_RESOURCE.to_owned(), value: kuma.encode_to_vec() }),
-        metadata: Some(metadata(resource)),
-        ..Default::default()
-    })
+        resource: Some(message!(Any {
+            type_url: KUMA_RESOURCE.to_owned(),
+            value: kuma.encode_to_vec()
+        })),
+        metadata: Some(metadata(resource))
+    }))
 }
 
 /// Decodes an entry, or returns the rejection reason. `modified_at` is 0 until the resource is
@@ -175,7 +178,7 @@ fn owner(
 }
 
 fn metadata(resource: &Resource) -> Metadata {
-    let value = |kind| protobuf::Value { kind: Some(kind) };
+    let value = |kind| message!(protobuf::Value { kind: Some(kind) });
     #[expect(
         clippy::cast_precision_loss,
         reason = "milliseconds stay below 2^53 for 285,000 years"
@@ -188,8 +191,8 @@ fn metadata(resource: &Resource) -> Metadata {
     if let Owner::Zone(zone) = &resource.owner {
         fields.insert("owner".to_owned(), value(Field::StringValue(zone.to_string())));
     }
-    let filter_metadata = HashMap::from([(METADATA.to_owned(), Struct { fields })]);
-    Metadata { filter_metadata, ..Default::default() }
+    let filter_metadata = HashMap::from([(METADATA.to_owned(), message!(Struct { fields }))]);
+    message!(Metadata { filter_metadata })
 }
 
 fn field<'a>(entry: &'a discovery::Resource, name: &str) -> Option<&'a Field> {

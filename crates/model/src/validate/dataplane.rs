@@ -11,7 +11,7 @@ use super::tags::{self, TagContext};
 use super::{Report, address, meta, metrics};
 use crate::spec::{
     BackendRef, Dataplane, Inbound, Networking, Outbound, PROTOCOL_TAG, ProbeSettings, Probes,
-    TcpProbe,
+    SERVICE_TAG, TcpProbe,
 };
 use crate::violation::path;
 
@@ -81,6 +81,7 @@ pub(super) fn check(dataplane: &Dataplane, spec: &Value, report: &mut Report) {
         check_outbound(outbound, &at, report);
         listeners.add(outbound.bind_address(), outbound.port, at, report);
     }
+    check_shared_services(&networking.inbound, report);
     check_transparent(networking, report);
     if let Some(backend) = &dataplane.metrics {
         metrics::check_backend(backend, &networking.address, "metrics", report);
@@ -148,6 +149,31 @@ fn check_inbound(inbound: &Inbound, networking: &Networking, at: &str, report: &
     let tags = path::field(at, "tags");
     tags::check_with_service(&inbound.tags, TagContext::Proxy, &tags, report);
     tags::check_protocol(&inbound.tags, &tags, report);
+}
+
+/// Warns about inbounds that look like two ports of a service, but are two instances of it.
+fn check_shared_services(inbounds: &[Inbound], report: &mut Report) {
+    for (index, inbound) in inbounds.iter().enumerate() {
+        let Some(service) = inbound.tags.get(SERVICE_TAG) else { continue };
+        let is_other_port = |other: &&Inbound| {
+            other.application_port() != inbound.application_port()
+                && identifying_tags(other).eq(identifying_tags(inbound))
+        };
+        let Some(other) = inbounds[..index].iter().find(is_other_port) else { continue };
+
+        let reason = format!(
+            "ports {} and {} are both instances of the service {service}, so a call to it reaches \
+             either, whichever port the caller names; if they serve different things, give each \
+             its own {SERVICE_TAG}",
+            other.port, inbound.port
+        );
+        report.warn(&path::index("networking.inbound", index), &reason);
+    }
+}
+
+/// Returns the tags by which a caller could tell two inbounds apart.
+fn identifying_tags(inbound: &Inbound) -> impl Iterator<Item = impl PartialEq> {
+    inbound.tags.iter().filter(|(key, _)| *key != PROTOCOL_TAG)
 }
 
 fn check_transparent(networking: &Networking, report: &mut Report) {

@@ -703,3 +703,22 @@ fn warns_that_kafka_is_proxied_as_tcp() {
              plain TCP"],
     );
 }
+
+#[test]
+fn warns_that_two_ports_of_a_service_are_interchangeable() {
+    let warnings = |second_tags: Value| {
+        let inbounds = json!([
+            {"port": 8080, "tags": {"kuma.io/service": "web", "kuma.io/protocol": "http"}},
+            {"port": 9090, "tags": second_tags},
+        ]);
+        let networking = json!({"address": "10.0.0.1", "inbound": inbounds});
+        let document = json!({"type": "Dataplane", "name": "n", "networking": networking});
+        check(&parse(document), true).unwrap().warnings
+    };
+
+    let shared = warnings(json!({"kuma.io/service": "web"}));
+    assert_eq!(shared.len(), 1);
+    assert!(shared[0].starts_with("networking.inbound[1]: ports 8080 and 9090"), "{shared:?}");
+    assert_eq!(warnings(json!({"kuma.io/service": "web-admin"})), [""; 0]);
+    assert_eq!(warnings(json!({"kuma.io/service": "web", "version": "2"})), [""; 0]);
+}

@@ -40,20 +40,20 @@ pub(super) fn loadable_pem(der: &[u8]) -> Option<String> {
 
 /// Checks the parts that decoding leaves open.
 fn is_well_formed(certificate: &Certificate) -> bool {
-    let tbs = &certificate.tbs_certificate;
-    let key = &tbs.subject_public_key_info;
-    let algorithms = [&certificate.signature_algorithm, &tbs.signature, &key.algorithm];
-    let mut extensions = tbs.extensions.iter().flatten();
+    let tbs = certificate.tbs_certificate();
+    let key = tbs.subject_public_key_info();
+    let algorithms = [certificate.signature_algorithm(), tbs.signature(), &key.algorithm];
+    let mut extensions = tbs.extensions().into_iter().flatten();
 
-    tbs.version == Version::V3
-        && tbs.issuer_unique_id.is_none()
-        && tbs.subject_unique_id.is_none()
-        && !certificate.signature.has_unused_bits()
+    tbs.version() == Version::V3
+        && tbs.issuer_unique_id().is_none()
+        && tbs.subject_unique_id().is_none()
+        && !certificate.signature().has_unused_bits()
         && !key.subject_public_key.has_unused_bits()
         && algorithms.into_iter().all(is_valid_algorithm)
         && extensions.all(|extension| is_valid_oid(extension.extn_id.as_bytes()))
-        && is_valid_name(&tbs.issuer)
-        && is_valid_name(&tbs.subject)
+        && is_valid_name(tbs.issuer())
+        && is_valid_name(tbs.subject())
 }
 
 fn is_valid_algorithm(algorithm: &AlgorithmIdentifierOwned) -> bool {
@@ -76,11 +76,10 @@ fn is_valid_oid(bytes: &[u8]) -> bool {
 }
 
 fn is_valid_name(name: &Name) -> bool {
-    let has_empty_part = name.0.iter().any(|part| part.0.is_empty());
-    let mut attributes = name.0.iter().flat_map(|part| part.0.iter());
+    let has_empty_part = name.iter_rdn().any(|part| part.is_empty());
     !has_empty_part
-        && attributes.clone().count() <= MAX_NAME_ATTRIBUTES
-        && attributes.all(|attribute| {
+        && name.iter().count() <= MAX_NAME_ATTRIBUTES
+        && name.iter().all(|attribute| {
             is_valid_oid(attribute.oid.as_bytes()) && is_valid_text(&attribute.value)
         })
 }

@@ -165,13 +165,11 @@ async fn mtls_exposes_certificate_and_rejects_untrusted_clients() {
     let mut roots = rustls::RootCertStore::empty();
     let trusted = CertificateDer::from_pem_slice(ca.certificate_pem().as_bytes()).expect("pem");
     roots.add(trusted).expect("a root");
-    let anonymous = rustls::ClientConfig::builder_with_provider(Arc::new(
-        rustls::crypto::ring::default_provider(),
-    ))
-    .with_safe_default_protocol_versions()
-    .expect("versions")
-    .with_root_certificates(roots)
-    .with_no_client_auth();
+    let anonymous = rustls::ClientConfig::builder_with_provider(Arc::new(crate::crypto_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("versions")
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     let error = connect(Arc::new(anonymous)).await.expect_err("no certificate");
     assert!(format!("{error:#}").to_lowercase().contains("certificate"), "{error:#}");
 }

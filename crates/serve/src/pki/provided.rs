@@ -6,7 +6,8 @@ use rcgen::{
     KeyUsagePurpose,
 };
 use rsa::pkcs8::der::Encode as _;
-use rsa::pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfo};
+use rsa::pkcs8::der::asn1::OctetStringRef;
+use rsa::pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfoRef};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::asn1_rs::Tag;
@@ -133,7 +134,8 @@ fn parse_ca<'a>(der: &'a CertificateDer<'_>, now: i64) -> Result<X509Certificate
 fn parse_key(pem: &[u8]) -> Option<KeyPair> {
     let key = PrivateKeyDer::from_pem_slice(pem).ok()?;
     let wrapped = |algorithm: AlgorithmIdentifierRef<'_>| {
-        let pkcs8 = PrivateKeyInfo::new(algorithm, key.secret_der()).to_der().ok()?;
+        let secret = OctetStringRef::new(key.secret_der()).ok()?;
+        let pkcs8 = PrivateKeyInfoRef::new(algorithm, secret).to_der().ok()?;
         KeyPair::try_from(pkcs8).ok()
     };
     match &key {

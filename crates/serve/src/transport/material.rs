@@ -140,7 +140,7 @@ impl Material {
 }
 
 pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(crate::crypto_provider())
 }
 
 fn name(path: &Path) -> String {

@@ -10,6 +10,7 @@ use envoy_types::pb::envoy::extensions::access_loggers::grpc::v3::CommonGrpcAcce
 use envoy_types::pb::envoy::extensions::access_loggers::open_telemetry::v3::OpenTelemetryAccessLogConfig;
 use envoy_types::pb::google::protobuf::Any;
 use envoy_types::pb::opentelemetry::proto::common::v1 as otel;
+use higuma_model::message;
 use higuma_policy::plan::{
     AccessLog, Client, Collector, HeaderMatch, LogFilter, LogFormat, LogSink, LogValue,
 };
@@ -31,7 +32,7 @@ const MAX_CEL_NAMES: usize = 128;
 pub(super) fn http(plan: &AccessLog) -> pb::AccessLog {
     log(plan, |client| {
         let header = HeaderMatch::client(client).as_ref().map(header_matcher);
-        filter(FilterSpecifier::HeaderFilter(pb::HeaderFilter { header }))
+        filter(FilterSpecifier::HeaderFilter(message!(pb::HeaderFilter { header })))
     })
 }
 
@@ -92,7 +93,7 @@ fn log(plan: &AccessLog, by_client: impl Fn(&Client) -> pb::AccessLogFilter) -> 
         }
     };
     let config_type = Some(pb::access_log::ConfigType::TypedConfig(config));
-    pb::AccessLog { name: format!("envoy.access_loggers.{name}"), filter, config_type }
+    message!(pb::AccessLog { name: format!("envoy.access_loggers.{name}"), filter, config_type })
 }
 
 /// The generated `Struct` is a hash map, whose encoding is not deterministic, so JSON formats are
@@ -105,8 +106,11 @@ fn file(path: &str, LogFormat { value, omit_empty_values }: &LogFormat) -> Any {
         LogValue::Text(text) => (text_format(format!("{text}\n")), Vec::new()),
         LogValue::List(_) => Default::default(),
     };
-    let format = core::SubstitutionFormatString { omit_empty_values: *omit_empty_values, ..format };
-    let mut config = pack(FileAccessLog { path: path.to_owned(), ..Default::default() });
+    let format = message!(core::SubstitutionFormatString {
+        omit_empty_values: *omit_empty_values,
+        ..format
+    });
+    let mut config = pack(message!(FileAccessLog { path: path.to_owned() }));
     config.value.extend(field(LOG_FORMAT, &[json, format.encode_to_vec()].concat()));
     config
 }
@@ -131,18 +135,16 @@ fn open_telemetry(
     attributes: &[(String, LogValue)],
 ) -> Any {
     #[expect(deprecated, reason = "older supported Envoys lack the replacement")]
-    pack(OpenTelemetryAccessLogConfig {
+    pack(message!(OpenTelemetryAccessLogConfig {
         http_service: http_service(collector, "logs"),
-        common_config: grpc_service(collector).map(|service| CommonGrpcAccessLogConfig {
+        common_config: grpc_service(collector).map(|service| message!(CommonGrpcAccessLogConfig {
             log_name: "MeshAccessLog".to_owned(),
             grpc_service: Some(service),
-            transport_api_version: core::ApiVersion::V3.into(),
-            ..Default::default()
-        }),
+            transport_api_version: core::ApiVersion::V3.into()
+        })),
         body: Some(any_value(body)),
-        attributes: Some(key_values(attributes)),
-        ..Default::default()
-    })
+        attributes: Some(key_values(attributes))
+    }))
 }
 
 fn any_value(value: &LogValue) -> otel::AnyValue {
@@ -150,18 +152,16 @@ fn any_value(value: &LogValue) -> otel::AnyValue {
     let value = match value {
         LogValue::Text(text) => Value::StringValue(text.clone()),
         LogValue::Map(entries) => Value::KvlistValue(key_values(entries)),
-        LogValue::List(values) => {
-            Value::ArrayValue(otel::ArrayValue { values: values.iter().map(any_value).collect() })
-        }
+        LogValue::List(values) => Value::ArrayValue(message!(otel::ArrayValue {
+            values: values.iter().map(any_value).collect()
+        })),
     };
-    otel::AnyValue { value: Some(value) }
+    message!(otel::AnyValue { value: Some(value) })
 }
 
 fn key_values(entries: &[(String, LogValue)]) -> otel::KeyValueList {
-    let entry = |(key, value): &(String, LogValue)| otel::KeyValue {
-        key: key.clone(),
-        value: Some(any_value(value)),
-        ..Default::default()
+    let entry = |(key, value): &(String, LogValue)| {
+        message!(otel::KeyValue { key: key.clone(), value: Some(any_value(value)) })
     };
-    otel::KeyValueList { values: entries.iter().map(entry).collect() }
+    message!(otel::KeyValueList { values: entries.iter().map(entry).collect() })
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use envoy_types::pb::envoy::config::listener::v3::{FilterChain, Listener, filter::ConfigType};
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
 use envoy_types::pb::google::protobuf::Any;
-use higuma_model::fnv1a;
+use higuma_model::{fnv1a, message};
 use higuma_policy::plan::{ConnectionSettings, Limit};
 use prost::{Message as _, Name as _};
 use serde::{Deserialize, Serialize};
@@ -206,7 +206,7 @@ impl History {
 
             let mut chains = Vec::new();
             for name in names {
-                let chain = FilterChain { name, ..chain.clone() };
+                let chain = message!(FilterChain { name, ..chain.clone() });
                 match &*self.timeouts {
                     [] => chains.push(chain),
                     all => chains.extend(all.iter().map(|timeouts| timeouts.apply(chain.clone()))),
@@ -345,7 +345,7 @@ pub(crate) fn close_reason(earlier: &Encoded, desired: &Arc<Encoded>) -> Option<
         return Some(CloseReason::AccessRevoked);
     }
     let [(old_chains, old), (new_chains, new)] = [earlier, &*later].map(|listener| {
-        let mut rest = Listener { filter_chain_matcher: None, ..decode(listener) };
+        let mut rest = message!(Listener { filter_chain_matcher: None, ..decode(listener) });
         (std::mem::take(&mut rest.filter_chains), rest)
     });
     let is_mtls = |chain: &FilterChain| chain.transport_socket.is_some();

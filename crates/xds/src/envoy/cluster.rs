@@ -16,7 +16,7 @@ use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_optio
 };
 use envoy_types::pb::google::protobuf::{Any, ListValue, Struct, UInt64Value, Value, value};
 use higuma_api::query::CLUSTER_MESH_PREFIX;
-use higuma_model::fnv1a;
+use higuma_model::{fnv1a, message};
 use higuma_policy::plan::{HealthProbe, Limit, LoadBalancer};
 use prost::Message as _;
 
@@ -63,23 +63,21 @@ fn keepalive(plan: &ClusterPlan) -> Keepalive {
 }
 
 pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
-    let mut cluster = pb::Cluster {
+    let mut cluster = message!(pb::Cluster {
         name: plan.name.to_string(),
         alt_stat_name: if *plan.stat_name == *plan.name {
             String::new()
         } else {
             plan.stat_name.clone()
         },
-        metadata: plan.mesh.as_ref().map(|mesh| core::Metadata {
-            filter_metadata: [(format!("{CLUSTER_MESH_PREFIX}{mesh}"), Struct::default())].into(),
-            ..Default::default()
-        }),
+        metadata: plan.mesh.as_ref().map(|mesh| message!(core::Metadata {
+            filter_metadata: [(format!("{CLUSTER_MESH_PREFIX}{mesh}"), Struct::default())].into()
+        })),
         connect_timeout: duration(plan.connect_timeout),
         per_connection_buffer_limit_bytes: buffer_limit(plan).and_then(uint32),
-        upstream_connection_options: Some(pb::UpstreamConnectionOptions {
-            tcp_keepalive: Some(keepalive(plan).encode()),
-            ..Default::default()
-        }),
+        upstream_connection_options: Some(message!(pb::UpstreamConnectionOptions {
+            tcp_keepalive: Some(keepalive(plan).encode())
+        })),
         typed_extension_protocol_options: plan
             .http
             .iter()
@@ -87,15 +85,14 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
             .collect(),
         connection_pool_per_downstream_connection: plan.http.is_some_and(|pool| pool.is_per_client),
         transport_socket: plan.tls.as_ref().map(tls::upstream),
-        upstream_bind_config: bind_config(plan),
-        ..Default::default()
-    };
+        upstream_bind_config: bind_config(plan)
+    });
     if plan.includes_unmeshed && plan.tls.is_some() {
-        cluster.transport_socket_matches.push(pb::cluster::TransportSocketMatch {
+        cluster.transport_socket_matches.push(message!(pb::cluster::TransportSocketMatch {
             name: "unmeshed".to_owned(),
             r#match: Some(unmeshed_label()),
             transport_socket: Some(tls::plaintext()),
-        });
+        }));
     }
     set_balancer(&mut cluster, plan.balancer);
     set_discovery(&mut cluster, plan);
@@ -113,22 +110,22 @@ fn bind_config(plan: &ClusterPlan) -> Option<core::BindConfig> {
     const IPPROTO_TCP: i64 = 6;
     const TCP_NODELAY: i64 = 1;
 
-    let source_address = plan.source.map(|ip| core::SocketAddress {
-        address: ip.to_string(),
-        port_specifier: Some(core::socket_address::PortSpecifier::PortValue(0)),
-        ..Default::default()
+    let source_address = plan.source.map(|ip| {
+        message!(core::SocketAddress {
+            address: ip.to_string(),
+            port_specifier: Some(core::socket_address::PortSpecifier::PortValue(0))
+        })
     });
-    let mut config = core::BindConfig { source_address, ..Default::default() };
+    let mut config = message!(core::BindConfig { source_address });
 
     // Any option replaces those of the agent's bootstrap, with which the kernel soon gives up on a peer, and also
     // on the unsent data of a closed socket. Envoy sets this one anyway.
     if plan.is_passthrough || is_application(plan) {
-        config.socket_options.push(core::SocketOption {
+        config.socket_options.push(message!(core::SocketOption {
             level: IPPROTO_TCP,
             name: TCP_NODELAY,
-            value: Some(core::socket_option::Value::IntValue(1)),
-            ..Default::default()
-        });
+            value: Some(core::socket_option::Value::IntValue(1))
+        }));
     }
     (config != core::BindConfig::default()).then_some(config)
 }
@@ -166,7 +163,7 @@ fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
     let (kind, hosts) = match &plan.discovery {
         Discovery::Eds => {
             cluster.eds_cluster_config =
-                Some(EdsClusterConfig { eds_config: Some(ads()), ..Default::default() });
+                Some(message!(EdsClusterConfig { eds_config: Some(ads()) }));
             (DiscoveryType::Eds, None)
         }
         Discovery::Static((ip, port)) => {
@@ -213,33 +210,32 @@ fn load_assignment(
     mut hosts: Vec<(u32, eds::LbEndpoint)>,
 ) -> eds::ClusterLoadAssignment {
     hosts.sort_by_key(|(priority, _)| *priority);
-    let endpoints = hosts.chunk_by(|a, b| a.0 == b.0).map(|level| eds::LocalityLbEndpoints {
-        priority: level[0].0,
-        lb_endpoints: level.iter().map(|(_, host)| host.clone()).collect(),
-        ..Default::default()
+    let endpoints = hosts.chunk_by(|a, b| a.0 == b.0).map(|level| {
+        message!(eds::LocalityLbEndpoints {
+            priority: level[0].0,
+            lb_endpoints: level.iter().map(|(_, host)| host.clone()).collect()
+        })
     });
-    eds::ClusterLoadAssignment {
+    message!(eds::ClusterLoadAssignment {
         cluster_name: cluster.to_owned(),
-        endpoints: endpoints.collect(),
-        ..Default::default()
-    }
+        endpoints: endpoints.collect()
+    })
 }
 
 fn dns_cluster_type(plan: &ClusterPlan) -> pb::cluster::ClusterDiscoveryType {
     // The query for a slow name fails, and the agent has its answer for a later one. An egress has too many names to hurry.
-    let retries = dns_cluster::RefreshRate {
+    let retries = message!(dns_cluster::RefreshRate {
         base_interval: duration(Duration::from_millis(250)),
         max_interval: duration(Duration::from_secs(1)),
-    };
-    let config = DnsCluster {
+    });
+    let config = message!(DnsCluster {
         dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
-        dns_failure_refresh_rate: plan.mesh.is_none().then_some(retries),
-        ..Default::default()
-    };
-    pb::cluster::ClusterDiscoveryType::ClusterType(pb::cluster::CustomClusterType {
+        dns_failure_refresh_rate: plan.mesh.is_none().then_some(retries)
+    });
+    pb::cluster::ClusterDiscoveryType::ClusterType(message!(pb::cluster::CustomClusterType {
         name: DNS_CLUSTER_TYPE.to_owned(),
         typed_config: Some(pack(config)),
-    })
+    }))
 }
 
 /// A cluster that does not wait for its names replaces its predecessor while it has no servers. One that waits holds up
@@ -255,15 +251,16 @@ fn server(cluster: &mut pb::Cluster, server: &Server, is_http2: bool) -> eds::Lb
     let mut endpoint = server_endpoint(server);
     let Some(socket) = tls::external(server, is_http2) else { return endpoint };
     let name = cluster.transport_socket_matches.len().to_string();
-    let label = Struct { fields: [("server".to_owned(), text_value(name.clone()))].into() };
+    let label =
+        message!(Struct { fields: [("server".to_owned(), text_value(name.clone()))].into() });
     let filter_metadata = [(SOCKET_MATCH_NAMESPACE.to_owned(), label.clone())].into();
-    endpoint.metadata = Some(core::Metadata { filter_metadata, ..Default::default() });
+    endpoint.metadata = Some(message!(core::Metadata { filter_metadata }));
     let (r#match, transport_socket) = (Some(label), Some(socket));
-    cluster.transport_socket_matches.push(pb::cluster::TransportSocketMatch {
+    cluster.transport_socket_matches.push(message!(pb::cluster::TransportSocketMatch {
         name,
         r#match,
         transport_socket,
-    });
+    }));
     endpoint
 }
 
@@ -274,33 +271,35 @@ fn set_balancer(cluster: &mut pb::Cluster, balancer: LoadBalancer) {
         LoadBalancer::RoundRobin => (LbPolicy::RoundRobin, None),
         LoadBalancer::Random => (LbPolicy::Random, None),
         LoadBalancer::Maglev(size) => {
-            let config =
-                size.map(|value| MaglevLbConfig { table_size: Some(UInt64Value { value }) });
+            let config = size.map(|value| {
+                message!(MaglevLbConfig { table_size: Some(message!(UInt64Value { value })) })
+            });
             (LbPolicy::Maglev, config.map(LbConfig::MaglevLbConfig))
         }
         LoadBalancer::LeastRequest { choices, bias } => {
-            let active_request_bias = bias.map(|bias| core::RuntimeDouble {
-                default_value: f64::from(bias) / 1000.0,
-                runtime_key: "higuma.active_request_bias".to_owned(),
+            let active_request_bias = bias.map(|bias| {
+                message!(core::RuntimeDouble {
+                    default_value: f64::from(bias) / 1000.0,
+                    runtime_key: "higuma.active_request_bias".to_owned(),
+                })
             });
-            let config = LeastRequestLbConfig {
+            let config = message!(LeastRequestLbConfig {
                 choice_count: uint32(choices),
-                active_request_bias,
-                ..Default::default()
-            };
+                active_request_bias
+            });
             (LbPolicy::LeastRequest, Some(LbConfig::LeastRequestLbConfig(config)))
         }
         LoadBalancer::RingHash { is_murmur, min_size, max_size } => {
-            let config = RingHashLbConfig {
+            let config = message!(RingHashLbConfig {
                 hash_function: if is_murmur {
                     HashFunction::MurmurHash2
                 } else {
                     HashFunction::XxHash
                 }
                 .into(),
-                minimum_ring_size: Some(UInt64Value { value: min_size }),
-                maximum_ring_size: Some(UInt64Value { value: max_size }),
-            };
+                minimum_ring_size: Some(message!(UInt64Value { value: min_size })),
+                maximum_ring_size: Some(message!(UInt64Value { value: max_size })),
+            });
             (LbPolicy::RingHash, Some(LbConfig::RingHashLbConfig(config)))
         }
     };
@@ -347,7 +346,7 @@ fn has_only_tls_servers(plan: &ClusterPlan) -> bool {
 fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
     // A gRPC server disconnects a client that pings as often as proxies do.
     let pings = plan.probes_peers && !plan.includes_unmeshed;
-    let mut common = core::HttpProtocolOptions {
+    let mut common = message!(core::HttpProtocolOptions {
         idle_timeout: if pings {
             unless_default(pool.idle, DEFAULT_IDLE_TIMEOUT)
         } else {
@@ -357,12 +356,12 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
         max_stream_duration: unless_default(pool.max_request_duration, Limit::Never),
         max_requests_per_connection: pool.max_requests.and_then(uint32),
         ..protocol::common_client()
-    };
+    });
     let mut config = match (pool.accepts_http2(), pings) {
         (true, true) => ProtocolConfig::Http2ProtocolOptions(protocol::http2_client()),
         (true, false) => ProtocolConfig::Http2ProtocolOptions(protocol::http2()),
         (false, _) => {
-            let http1 = core::Http1ProtocolOptions { enable_trailers: true, ..Default::default() };
+            let http1 = message!(core::Http1ProtocolOptions { enable_trailers: true });
             ProtocolConfig::HttpProtocolOptions(http1)
         }
     };
@@ -393,16 +392,15 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
 
     let protocol = match config {
         ProtocolConfig::Http2ProtocolOptions(http2) if pool.version == HttpVersion::Downstream => {
-            UpstreamProtocolOptions::UseDownstreamProtocolConfig(UseDownstreamHttpConfig {
-                http2_protocol_options: Some(http2),
-                ..Default::default()
-            })
+            UpstreamProtocolOptions::UseDownstreamProtocolConfig(message!(
+                UseDownstreamHttpConfig { http2_protocol_options: Some(http2) }
+            ))
         }
-        config => UpstreamProtocolOptions::ExplicitHttpConfig(ExplicitHttpConfig {
+        config => UpstreamProtocolOptions::ExplicitHttpConfig(message!(ExplicitHttpConfig {
             protocol_config: Some(config),
-        }),
+        })),
     };
-    let options = http::HttpProtocolOptions {
+    let options = message!(http::HttpProtocolOptions {
         common_http_protocol_options: Some(common),
         outlier_detection: health::failed_responses(plan),
         upstream_protocol_options: Some(protocol),
@@ -410,19 +408,17 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
             super::http::use_https_scheme()
         } else {
             Vec::new()
-        },
-        ..Default::default()
-    };
+        }
+    });
     ("envoy.extensions.upstreams.http.v3.HttpProtocolOptions".to_owned(), pack(options))
 }
 
 fn lb_endpoint(host: &str, port: u16) -> eds::LbEndpoint {
     higuma_meter::checkpoint();
-    let host = eds::Endpoint { address: Some(address(host, port)), ..Default::default() };
-    eds::LbEndpoint {
-        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host)),
-        ..Default::default()
-    }
+    let host = message!(eds::Endpoint { address: Some(address(host, port)) });
+    message!(eds::LbEndpoint {
+        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host))
+    })
 }
 
 /// Returns the endpoint of a server. Its `hostname` becomes the `Host` of requests, so it includes a port that their
@@ -440,15 +436,11 @@ fn server_endpoint(server: &Server) -> eds::LbEndpoint {
     };
 
     let resolved_name = server.filtered_name.as_ref().unwrap_or(&server.host);
-    let host = eds::Endpoint {
-        address: Some(address(resolved_name, server.port)),
-        hostname,
-        ..Default::default()
-    };
-    eds::LbEndpoint {
-        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host)),
-        ..Default::default()
-    }
+    let host =
+        message!(eds::Endpoint { address: Some(address(resolved_name, server.port)), hostname });
+    message!(eds::LbEndpoint {
+        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host))
+    })
 }
 
 fn weighted_endpoint(endpoint: &Endpoint, labels: Option<&Vec<String>>) -> eds::LbEndpoint {
@@ -456,9 +448,11 @@ fn weighted_endpoint(endpoint: &Endpoint, labels: Option<&Vec<String>>) -> eds::
         u32::try_from(endpoint.weight.min(MAX_WEIGHT)).expect("invariant: MAX_WEIGHT fits in u32");
     let metadata = labels.map(|labels| {
         let values = labels.iter().cloned().map(text_value).collect();
-        host_metadata(Value { kind: Some(value::Kind::ListValue(ListValue { values })) })
+        host_metadata(message!(Value {
+            kind: Some(value::Kind::ListValue(message!(ListValue { values })))
+        }))
     });
-    eds::LbEndpoint {
+    message!(eds::LbEndpoint {
         load_balancing_weight: if weight == 0 { None } else { uint32(weight) },
         health_status: match endpoint.degraded {
             true => core::HealthStatus::Degraded.into(),
@@ -466,12 +460,12 @@ fn weighted_endpoint(endpoint: &Endpoint, labels: Option<&Vec<String>>) -> eds::
         },
         metadata,
         ..lb_endpoint(&endpoint.address.to_string(), endpoint.port)
-    }
+    })
 }
 
 /// Selects plaintext. An endpoint without this label gets the cluster's mTLS.
 fn unmeshed_label() -> Struct {
-    Struct { fields: [("proxy".to_owned(), text_value("none".to_owned()))].into() }
+    message!(Struct { fields: [("proxy".to_owned(), text_value("none".to_owned()))].into() })
 }
 
 /// Builds the EDS resource of a cluster.
@@ -486,21 +480,20 @@ pub(super) fn endpoints(plan: &Endpoints) -> Arc<Encoded> {
             }
             encoded
         };
-        eds::LocalityLbEndpoints {
-            locality: Some(core::Locality { zone: zone.to_string(), ..Default::default() }),
+        message!(eds::LocalityLbEndpoints {
+            locality: Some(message!(core::Locality { zone: zone.to_string() })),
             lb_endpoints: endpoints.iter().map(encode).collect(),
-            priority: *priority,
-            ..Default::default()
-        }
+            priority: *priority
+        })
     };
-    let assignment = eds::ClusterLoadAssignment {
+    let assignment = message!(eds::ClusterLoadAssignment {
         cluster_name: plan.name.to_string(),
         endpoints: plan.localities.iter().map(locality).collect(),
-        policy: plan.failover_threshold.map(|threshold| eds::cluster_load_assignment::Policy {
-            overprovisioning_factor: uint32(100_000_000 / threshold.max(1)),
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
+        policy: plan.failover_threshold.map(|threshold| message!(
+            eds::cluster_load_assignment::Policy {
+                overprovisioning_factor: uint32(100_000_000 / threshold.max(1))
+            }
+        ))
+    });
     Encoded::new(assignment, References::default())
 }

@@ -11,6 +11,7 @@ use envoy_types::pb::envoy::config::core::v3 as core;
 use envoy_types::pb::envoy::extensions::access_loggers::filters::cel::v3::ExpressionFilter;
 use envoy_types::pb::envoy::extensions::access_loggers::stream::v3::StderrAccessLog;
 use envoy_types::pb::envoy::extensions::access_loggers::stream::v3::stderr_access_log::AccessLogFormat;
+use higuma_model::message;
 
 use super::message::{pack, text_format};
 use crate::plan::Refusal;
@@ -30,15 +31,15 @@ pub(super) fn http_outbound() -> pb::AccessLog {
 /// Logs failed and denied inbound requests. The application's own 403s also match, but have
 /// different details.
 pub(super) fn http_inbound() -> pb::AccessLog {
-    let forbidden = filter(FilterSpecifier::StatusCodeFilter(pb::StatusCodeFilter {
-        comparison: Some(pb::ComparisonFilter {
+    let forbidden = filter(FilterSpecifier::StatusCodeFilter(message!(pb::StatusCodeFilter {
+        comparison: Some(message!(pb::ComparisonFilter {
             op: pb::comparison_filter::Op::Eq.into(),
-            value: Some(core::RuntimeUInt32 {
+            value: Some(message!(core::RuntimeUInt32 {
                 default_value: FORBIDDEN,
                 runtime_key: "higuma.failures.status".to_owned(),
-            }),
-        }),
-    }));
+            })),
+        })),
+    })));
     log("in", any_of(vec![flags(&FAILURE_FLAGS), forbidden]))
 }
 
@@ -69,25 +70,25 @@ pub(super) fn refused(reason: Refusal) -> pb::AccessLog {
 
 /// Matches if a CEL expression is true.
 pub(super) fn cel(expression: String) -> pb::AccessLogFilter {
-    let config = pack(ExpressionFilter { expression, ..Default::default() });
-    filter(FilterSpecifier::ExtensionFilter(pb::ExtensionFilter {
+    let config = pack(message!(ExpressionFilter { expression }));
+    filter(FilterSpecifier::ExtensionFilter(message!(pb::ExtensionFilter {
         name: "envoy.access_loggers.extension_filters.cel".to_owned(),
         config_type: Some(pb::extension_filter::ConfigType::TypedConfig(config)),
-    }))
+    })))
 }
 
 /// Matches if any of one or more filters does.
 pub(super) fn any_of(mut filters: Vec<pb::AccessLogFilter>) -> pb::AccessLogFilter {
     match filters.len() {
         1 => filters.remove(0),
-        _ => filter(FilterSpecifier::OrFilter(pb::OrFilter { filters })),
+        _ => filter(FilterSpecifier::OrFilter(message!(pb::OrFilter { filters }))),
     }
 }
 
 pub(super) fn all_of(mut filters: Vec<pb::AccessLogFilter>) -> pb::AccessLogFilter {
     match filters.len() {
         1 => filters.remove(0),
-        _ => filter(FilterSpecifier::AndFilter(pb::AndFilter { filters })),
+        _ => filter(FilterSpecifier::AndFilter(message!(pb::AndFilter { filters }))),
     }
 }
 
@@ -104,12 +105,12 @@ pub(super) fn timeout() -> pb::AccessLogFilter {
 /// Matches any of the given response flags, or any flag if `names` is empty.
 fn flags(names: &[&str]) -> pb::AccessLogFilter {
     let flags = names.iter().map(|&name| name.to_owned()).collect();
-    filter(FilterSpecifier::ResponseFlagFilter(pb::ResponseFlagFilter { flags }))
+    filter(FilterSpecifier::ResponseFlagFilter(message!(pb::ResponseFlagFilter { flags })))
 }
 
 pub(super) fn filter(specifier: FilterSpecifier) -> pb::AccessLogFilter {
     higuma_meter::checkpoint();
-    pb::AccessLogFilter { filter_specifier: Some(specifier) }
+    message!(pb::AccessLogFilter { filter_specifier: Some(specifier) })
 }
 
 fn log(direction: &str, filter: pb::AccessLogFilter) -> pb::AccessLog {
@@ -123,16 +124,16 @@ fn log(direction: &str, filter: pb::AccessLogFilter) -> pb::AccessLog {
         "%DOWNSTREAM_PEER_URI_SAN%",
         "%DOWNSTREAM_LOCAL_ADDRESS%",
     ];
-    pb::AccessLog { filter: Some(filter), ..stderr(direction, &fields) }
+    message!(pb::AccessLog { filter: Some(filter), ..stderr(direction, &fields) })
 }
 
 fn stderr(direction: &str, fields: &[&str]) -> pb::AccessLog {
     let format = text_format(format!("[call][{direction}] {}\n", fields.join("\t")));
-    pb::AccessLog {
+    message!(pb::AccessLog {
         name: "envoy.access_loggers.stderr".to_owned(),
         filter: None,
-        config_type: Some(pb::access_log::ConfigType::TypedConfig(pack(StderrAccessLog {
-            access_log_format: Some(AccessLogFormat::LogFormat(format)),
-        }))),
-    }
+        config_type: Some(pb::access_log::ConfigType::TypedConfig(pack(message!(
+            StderrAccessLog { access_log_format: Some(AccessLogFormat::LogFormat(format)) }
+        )))),
+    })
 }

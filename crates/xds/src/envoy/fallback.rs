@@ -3,6 +3,7 @@
 //! Envoy hands a redirected connection to the listener of its destination, whichever listener has accepted it. So an
 //! outbound at one of the host's own addresses would let any host call that service with this proxy's identity.
 
+use higuma_model::message;
 use envoy_types::pb::envoy::config::listener::v3::listener_filter::ConfigType;
 use envoy_types::pb::envoy::config::listener::v3::{FilterChain, Listener, ListenerFilter};
 use envoy_types::pb::envoy::extensions::filters::common::set_filter_state::v3::FilterStateValue;
@@ -41,22 +42,26 @@ impl Fallback {
 pub(super) fn add(listener: &mut Listener, plan: &ListenerPlan) {
     let Some(fallback) = &plan.inbound_fallback else { return };
 
-    let port = FilterStateValue {
+    let port = message!(FilterStateValue {
         key: Some(Key::ObjectKey(ACCEPTING_PORT.to_owned())),
         factory_key: "envoy.string".to_owned(),
-        value: Some(Value::FormatString(text_format("%DOWNSTREAM_DIRECT_LOCAL_PORT%".to_owned()))),
-        ..Default::default()
-    };
-    listener.listener_filters.push(ListenerFilter {
-        name: "envoy.filters.listener.set_filter_state".to_owned(),
-        config_type: Some(ConfigType::TypedConfig(pack(Config { on_accept: vec![port] }))),
-        filter_disabled: None,
+        value: Some(Value::FormatString(text_format("%DOWNSTREAM_DIRECT_LOCAL_PORT%".to_owned())))
     });
+    listener.listener_filters.push(message!(ListenerFilter {
+        name: "envoy.filters.listener.set_filter_state".to_owned(),
+        config_type: Some(ConfigType::TypedConfig(pack(message!(Config {
+            on_accept: vec![port]
+        })))),
+        filter_disabled: None,
+    }));
 
-    let input = pack(FilterStateInput { key: ACCEPTING_PORT.to_owned(), ..Default::default() });
+    let input = pack(message!(FilterStateInput { key: ACCEPTING_PORT.to_owned() }));
     let is_inbound = MatchPattern::Exact(fallback.redirect_port.to_string());
     let rule = first_of([when(input, is_inbound, select(CHAIN.to_owned()))]);
-    let chain = FilterChain { name: CHAIN.to_owned(), ..passthrough::tcp_chain(&fallback.cluster) };
+    let chain = message!(FilterChain {
+        name: CHAIN.to_owned(),
+        ..passthrough::tcp_chain(&fallback.cluster)
+    });
     Fallback { chain, rule }.insert_into(listener);
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use higuma_model::message;
 use envoy_types::pb::envoy::config::core::v3::BackoffStrategy;
 use envoy_types::pb::envoy::config::core::v3::{
     ConfigSource, ExtensionConfigSource, TypedExtensionConfig,
@@ -29,7 +30,8 @@ use crate::plan::{Authorization, FilterKind, FilterPlan};
 /// Builds the ECDS resource of a filter.
 pub(super) fn encode(plan: &FilterPlan) -> NamedResource {
     let (config, refs) = config(plan);
-    let resource = TypedExtensionConfig { name: plan.name.to_string(), typed_config: Some(config) };
+    let resource =
+        message!(TypedExtensionConfig { name: plan.name.to_string(), typed_config: Some(config) });
     (plan.name.clone(), Encoded::new(resource, refs))
 }
 
@@ -42,17 +44,19 @@ pub(super) fn in_listener(plan: &FilterPlan, ecds: bool, refs: &mut References) 
         return inline(plan.kind.envoy_name(), config);
     }
     refs.filters.push(plan.name.clone());
-    let source = ExtensionConfigSource {
+    let source = message!(ExtensionConfigSource {
         // The listener keeps warming until the configuration arrives.
-        config_source: Some(ConfigSource { initial_fetch_timeout: seconds(0), ..ads() }),
-        type_urls: vec![config.type_url],
-        ..Default::default()
-    };
-    Filter { name: plan.name.to_string(), config_type: Some(ConfigType::ConfigDiscovery(source)) }
+        config_source: Some(message!(ConfigSource { initial_fetch_timeout: seconds(0), ..ads() })),
+        type_urls: vec![config.type_url]
+    });
+    message!(Filter {
+        name: plan.name.to_string(),
+        config_type: Some(ConfigType::ConfigDiscovery(source))
+    })
 }
 
 pub(super) fn inline(name: &str, config: Any) -> Filter {
-    Filter { name: name.to_owned(), config_type: Some(ConfigType::TypedConfig(config)) }
+    message!(Filter { name: name.to_owned(), config_type: Some(ConfigType::TypedConfig(config)) })
 }
 
 /// Returns a filter that gives each connection of the TCP proxy after it a connection pool of its own.
@@ -60,14 +64,13 @@ pub(super) fn inline(name: &str, config: Any) -> Filter {
 /// A shared pool gives a new connection to the client that has waited longest, and fails all its clients after one
 /// timeout. Behind a cluster IP or a load balancer, a single silent server would then fail the calls to the others.
 pub(super) fn separate_clients() -> Filter {
-    let pool_key = FilterStateValue {
+    let pool_key = message!(FilterStateValue {
         key: Some(Key::ObjectKey("higuma.client".to_owned())),
         factory_key: "envoy.hashable_string".to_owned(),
         value: Some(Value::FormatString(text_format("%CONNECTION_ID%".to_owned()))),
-        shared_with_upstream: SharedWithUpstream::Once.into(),
-        ..Default::default()
-    };
-    let config = SetFilterState { on_new_connection: vec![pool_key], ..Default::default() };
+        shared_with_upstream: SharedWithUpstream::Once.into()
+    });
+    let config = message!(SetFilterState { on_new_connection: vec![pool_key] });
     inline("envoy.filters.network.set_filter_state", pack(config))
 }
 
@@ -93,9 +96,11 @@ fn config(plan: &FilterPlan) -> (Any, References) {
                 proxy.upstream_connect_mode = UpstreamConnectMode::OnDownstreamTlsHandshake.into();
                 proxy.max_early_data_bytes = uint32(0);
             }
-            proxy.backoff_options = backoff.map(|base| BackoffStrategy {
-                base_interval: duration(base),
-                max_interval: duration(base * 4),
+            proxy.backoff_options = backoff.map(|base| {
+                message!(BackoffStrategy {
+                    base_interval: duration(base),
+                    max_interval: duration(base * 4),
+                })
             });
             proxy.access_log.extend(logs_failures.then(failures::tcp_outbound));
             proxy.access_log.extend(logs.iter().map(access_log::tcp));
@@ -109,7 +114,7 @@ fn config(plan: &FilterPlan) -> (Any, References) {
 pub(super) fn network_rbac(authorization: &Authorization, stat_prefix: &str) -> Any {
     let RbacRules { rules, shadow } = rbac::build_rules(authorization);
     let stat_prefix = format!("{}.", names::stat(stat_prefix));
-    pack(Rbac { rules: Some(rules), shadow_rules: shadow, stat_prefix, ..Default::default() })
+    pack(message!(Rbac { rules: Some(rules), shadow_rules: shadow, stat_prefix }))
 }
 
 /// Splits connections across one or more clusters with positive weights. Without an idle timeout,
@@ -122,22 +127,19 @@ pub(super) fn proxy(
 ) -> TcpProxy {
     use tcp_proxy::weighted_cluster::ClusterWeight;
     use tcp_proxy::{ClusterSpecifier, WeightedCluster};
-    let weight = |(name, weight): &(Arc<str>, u32)| ClusterWeight {
-        name: name.to_string(),
-        weight: *weight,
-        ..Default::default()
+    let weight = |(name, weight): &(Arc<str>, u32)| {
+        message!(ClusterWeight { name: name.to_string(), weight: *weight })
     };
     let specifier = match clusters {
         [(only, _)] => ClusterSpecifier::Cluster(only.to_string()),
-        several => ClusterSpecifier::WeightedClusters(WeightedCluster {
+        several => ClusterSpecifier::WeightedClusters(message!(WeightedCluster {
             clusters: several.iter().map(weight).collect(),
-        }),
+        })),
     };
-    TcpProxy {
+    message!(TcpProxy {
         stat_prefix: names::stat(stat_prefix),
         idle_timeout: limit(idle),
         max_connect_attempts: uint32(connect_attempts),
-        cluster_specifier: Some(specifier),
-        ..Default::default()
-    }
+        cluster_specifier: Some(specifier)
+    })
 }

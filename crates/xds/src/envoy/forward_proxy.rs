@@ -2,6 +2,7 @@
 //!
 //! [dynamic forward proxy]: https://www.envoyproxy.io/docs/envoy/latest/configuration/listeners/network_filters/sni_dynamic_forward_proxy_filter
 
+use higuma_model::message;
 use envoy_types::pb::envoy::config::cluster::v3::cluster::{
     ClusterDiscoveryType, CustomClusterType, DnsLookupFamily,
 };
@@ -31,44 +32,42 @@ const MAX_DESTINATIONS: u32 = 16_384;
 
 /// The cluster and the filters share a cache only if they configure it alike.
 fn dns_cache() -> DnsCacheConfig {
-    DnsCacheConfig {
+    message!(DnsCacheConfig {
         name: "passthrough".to_owned(),
         dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
         dns_refresh_rate: seconds(RETRY_SECS),
         host_ttl: seconds(UNUSED_SECS),
-        max_hosts: uint32(MAX_DESTINATIONS),
-        ..Default::default()
-    }
+        max_hosts: uint32(MAX_DESTINATIONS)
+    })
 }
 
 pub(super) fn cluster_type() -> ClusterDiscoveryType {
     let cache = ClusterImplementationSpecifier::DnsCacheConfig(dns_cache());
-    let config =
-        ClusterConfig { cluster_implementation_specifier: Some(cache), ..Default::default() };
-    ClusterDiscoveryType::ClusterType(CustomClusterType {
+    let config = message!(ClusterConfig { cluster_implementation_specifier: Some(cache) });
+    ClusterDiscoveryType::ClusterType(message!(CustomClusterType {
         name: "envoy.clusters.dynamic_forward_proxy".to_owned(),
         typed_config: Some(pack(config)),
-    })
+    }))
 }
 
 /// Returns the filters that precede the TCP proxy, and resolve `host` for it.
 pub(super) fn filters(host: &str) -> [Filter; 2] {
-    let state = |key: &str, format: &str| FilterStateValue {
-        key: Some(Key::ObjectKey(key.to_owned())),
-        value: Some(Value::FormatString(text_format(format.to_owned()))),
-        ..Default::default()
+    let state = |key: &str, format: &str| {
+        message!(FilterStateValue {
+            key: Some(Key::ObjectKey(key.to_owned())),
+            value: Some(Value::FormatString(text_format(format.to_owned())))
+        })
     };
     let on_new_connection = vec![
         state("envoy.upstream.dynamic_host", host),
         state("envoy.upstream.dynamic_port", "%DOWNSTREAM_LOCAL_PORT%"),
     ];
-    let destination = Config { on_new_connection, ..Default::default() };
+    let destination = message!(Config { on_new_connection });
 
-    let lookup = FilterConfig {
+    let lookup = message!(FilterConfig {
         dns_cache_config: Some(dns_cache()),
-        port_specifier: Some(PortSpecifier::PortValue(DEFAULT_PORT)),
-        ..Default::default()
-    };
+        port_specifier: Some(PortSpecifier::PortValue(DEFAULT_PORT))
+    });
     [
         filter::inline("envoy.filters.network.set_filter_state", pack(destination)),
         filter::inline("envoy.filters.network.sni_dynamic_forward_proxy", pack(lookup)),

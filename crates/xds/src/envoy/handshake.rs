@@ -4,6 +4,7 @@
 //! receive what it sends. The same rules therefore also become a CEL expression, which gives that client's TCP proxy a
 //! cluster that does not exist. The RBAC filter stays, so this check can only deny.
 
+use higuma_model::message;
 use envoy_types::pb::envoy::config::core::v3 as core;
 use envoy_types::pb::envoy::config::rbac::v3::Principal;
 use envoy_types::pb::envoy::config::rbac::v3::principal::Identifier;
@@ -47,32 +48,29 @@ pub(super) fn check(authorization: &Authorization) -> Any {
 
 /// CEL's own attribute has only the first URI.
 fn client_uris() -> FilterStateValue {
-    FilterStateValue {
+    message!(FilterStateValue {
         key: Some(Key::ObjectKey(URIS.to_owned())),
         factory_key: "envoy.string".to_owned(),
-        value: Some(Value::FormatString(text_format(",%DOWNSTREAM_PEER_URI_SAN%,".to_owned()))),
-        ..Default::default()
-    }
+        value: Some(Value::FormatString(text_format(",%DOWNSTREAM_PEER_URI_SAN%,".to_owned())))
+    })
 }
 
 fn no_cluster_unless(is_allowed: &str) -> FilterStateValue {
-    let options =
-        core::CelExpressionConfig { enable_string_conversion: true, ..Default::default() };
-    let formatter = core::TypedExtensionConfig {
+    let options = message!(core::CelExpressionConfig { enable_string_conversion: true });
+    let formatter = message!(core::TypedExtensionConfig {
         name: "envoy.formatter.cel".to_owned(),
-        typed_config: Some(pack(Cel { cel_config: Some(options) })),
-    };
-    let cluster = core::SubstitutionFormatString {
+        typed_config: Some(pack(message!(Cel { cel_config: Some(options) }))),
+    });
+    let cluster = message!(core::SubstitutionFormatString {
         omit_empty_values: true,
         formatters: vec![formatter],
         ..text_format(format!("%CEL({is_allowed}?'':'{}')%", names::NO_BACKEND))
-    };
-    FilterStateValue {
+    });
+    message!(FilterStateValue {
         key: Some(Key::ObjectKey("envoy.tcp_proxy.cluster".to_owned())),
         value: Some(Value::FormatString(cluster)),
-        skip_if_empty: true,
-        ..Default::default()
-    }
+        skip_if_empty: true
+    })
 }
 
 fn join(principals: &[Principal], operator: &str) -> Option<String> {

@@ -8,6 +8,7 @@ use envoy_types::pb::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
 use envoy_types::pb::envoy::extensions::health_check::event_sinks::file::v3::HealthCheckEventFileSink;
 use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_options;
 use envoy_types::pb::envoy::r#type::v3::{CodecClientType, Int64Range};
+use higuma_model::message;
 use higuma_policy::plan::{ConnectionLimits, HealthCheck, HealthProbe, OutlierDetection, Panic};
 use prost::Message as _;
 
@@ -95,41 +96,40 @@ pub(super) fn failed_responses(
         return None;
     }
 
-    let any = MatchPredicate { rule: Some(match_predicate::Rule::AnyMatch(true)) };
-    let none = MatchPredicate { rule: Some(match_predicate::Rule::NotMatch(Box::new(any))) };
-    Some(http_protocol_options::OutlierDetection { error_matcher: Some(none) })
+    let any = message!(MatchPredicate { rule: Some(match_predicate::Rule::AnyMatch(true)) });
+    let none =
+        message!(MatchPredicate { rule: Some(match_predicate::Rule::NotMatch(Box::new(any))) });
+    Some(message!(http_protocol_options::OutlierDetection { error_matcher: Some(none) }))
 }
 
 /// By default Envoy allows 1,024 connections, requests and pending requests per cluster, and 3 retries.
 fn circuit_breakers(limits: ConnectionLimits) -> pb::CircuitBreakers {
     let at_most = |limit: Option<u32>| uint32(limit.unwrap_or(protocol::UNLIMITED));
-    let thresholds = pb::circuit_breakers::Thresholds {
+    let thresholds = message!(pb::circuit_breakers::Thresholds {
         max_connections: at_most(limits.connections),
         max_pending_requests: at_most(limits.pending),
         max_requests: at_most(limits.requests),
         max_retries: at_most(limits.retries),
         max_connection_pools: limits.pools.and_then(uint32),
-        track_remaining: limits != ConnectionLimits::default(),
-        ..Default::default()
-    };
-    pb::CircuitBreakers { thresholds: vec![thresholds], ..Default::default() }
+        track_remaining: limits != ConnectionLimits::default()
+    });
+    message!(pb::CircuitBreakers { thresholds: vec![thresholds] })
 }
 
 fn panic(Panic { threshold, fails }: Panic) -> pb::cluster::CommonLbConfig {
     use pb::cluster::common_lb_config::{LocalityConfigSpecifier, ZoneAwareLbConfig};
-    let config = ZoneAwareLbConfig { fail_traffic_on_panic: true, ..Default::default() };
-    pb::cluster::CommonLbConfig {
+    let config = message!(ZoneAwareLbConfig { fail_traffic_on_panic: true });
+    message!(pb::cluster::CommonLbConfig {
         healthy_panic_threshold: percent(threshold),
         locality_config_specifier: fails
-            .then_some(LocalityConfigSpecifier::ZoneAwareLbConfig(config)),
-        ..Default::default()
-    }
+            .then_some(LocalityConfigSpecifier::ZoneAwareLbConfig(config))
+    })
 }
 
 fn outlier_detection(plan: &OutlierDetection) -> pb::OutlierDetection {
     let enforce = |is_on: bool| uint32(if is_on { 100 } else { 0 });
     let (rate, failures) = (plan.success_rate, plan.failure_percentage);
-    pb::OutlierDetection {
+    message!(pb::OutlierDetection {
         interval: duration(plan.interval),
         base_ejection_time: duration(plan.base_ejection),
         max_ejection_time: duration(plan.max_ejection),
@@ -151,15 +151,16 @@ fn outlier_detection(plan: &OutlierDetection) -> pb::OutlierDetection {
         failure_percentage_request_volume: failures.and_then(|it| uint32(it.min_requests)),
         failure_percentage_threshold: failures.and_then(|it| uint32(it.threshold)),
         enforcing_failure_percentage: failures.and_then(|_| uint32(100)),
-        enforcing_failure_percentage_local_origin: failures.and_then(|_| uint32(100)),
-        ..Default::default()
-    }
+        enforcing_failure_percentage_local_origin: failures.and_then(|_| uint32(100))
+    })
 }
 
 fn health_check(plan: &HealthCheck, cluster: &ClusterPlan) -> core::HealthCheck {
-    let logger = plan.log_path.clone().map(|event_log_path| core::TypedExtensionConfig {
-        name: "envoy.health_check.event_sinks.file".to_owned(),
-        typed_config: Some(pack(HealthCheckEventFileSink { event_log_path })),
+    let logger = plan.log_path.clone().map(|event_log_path| {
+        message!(core::TypedExtensionConfig {
+            name: "envoy.health_check.event_sinks.file".to_owned(),
+            typed_config: Some(pack(message!(HealthCheckEventFileSink { event_log_path }))),
+        })
     });
 
     let mut checker = checker(&plan.probe, cluster);
@@ -173,7 +174,7 @@ fn health_check(plan: &HealthCheck, cluster: &ClusterPlan) -> core::HealthCheck 
         request.expected_statuses.push(status_range(SKIPPED_CHECK_STATUS));
     }
 
-    core::HealthCheck {
+    message!(core::HealthCheck {
         timeout: duration(plan.timeout),
         interval: duration(plan.interval),
         no_traffic_interval: duration(plan.idle_interval),
@@ -185,13 +186,12 @@ fn health_check(plan: &HealthCheck, cluster: &ClusterPlan) -> core::HealthCheck 
         reuse_connection: boolean(plan.reuses_connection),
         event_logger: logger.into_iter().collect(),
         always_log_health_check_failures: plan.logs_all_failures,
-        health_checker: Some(checker),
-        ..Default::default()
-    }
+        health_checker: Some(checker)
+    })
 }
 
 fn status_range(status: u16) -> Int64Range {
-    Int64Range { start: status.into(), end: i64::from(status) + 1 }
+    message!(Int64Range { start: status.into(), end: i64::from(status) + 1 })
 }
 
 fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
@@ -206,21 +206,19 @@ fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
     match probe {
         HealthProbe::Http { path, headers: updates, statuses } => {
             let codec = if is_http2 { http2_codec } else { CodecClientType::Http1 };
-            HealthChecker::HttpHealthCheck(check::HttpHealthCheck {
+            HealthChecker::HttpHealthCheck(message!(check::HttpHealthCheck {
                 host,
                 path: path.clone(),
                 request_headers_to_add: headers(updates),
                 expected_statuses: statuses.iter().copied().map(status_range).collect(),
-                codec_client_type: codec.into(),
-                ..Default::default()
-            })
+                codec_client_type: codec.into()
+            }))
         }
         HealthProbe::Tcp { send, receive } => {
-            HealthChecker::TcpHealthCheck(check::TcpHealthCheck {
+            HealthChecker::TcpHealthCheck(message!(check::TcpHealthCheck {
                 send: payload(send),
-                receive: receive.iter().filter_map(|bytes| payload(bytes)).collect(),
-                ..Default::default()
-            })
+                receive: receive.iter().filter_map(|bytes| payload(bytes)).collect()
+            }))
         }
         HealthProbe::Grpc { service, authority } => {
             let authority = if authority.is_empty() { host } else { authority.clone() };
@@ -236,7 +234,7 @@ fn grpc_check(service: &str, authority: String, codec: CodecClientType) -> check
     let request = grpc_frame(&service.to_owned().encode_to_vec());
     let response = grpc_frame(&SERVING.encode_to_vec());
 
-    check::HttpHealthCheck {
+    message!(check::HttpHealthCheck {
         host: authority,
         path: GRPC_CHECK_PATH.to_owned(),
         method: core::RequestMethod::Post.into(),
@@ -246,9 +244,8 @@ fn grpc_check(service: &str, authority: String, codec: CodecClientType) -> check
         ],
         send: payload(&request),
         receive: payload(&response).into_iter().collect(),
-        codec_client_type: codec.into(),
-        ..Default::default()
-    }
+        codec_client_type: codec.into()
+    })
 }
 
 /// Returns an uncompressed `Length-Prefixed-Message` of gRPC over HTTP/2.
@@ -265,5 +262,5 @@ fn payload(bytes: &[u8]) -> Option<check::Payload> {
 
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
     let hex = digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
-    Some(check::Payload { payload: Some(check::payload::Payload::Text(hex)) })
+    Some(message!(check::Payload { payload: Some(check::payload::Payload::Text(hex)) }))
 }

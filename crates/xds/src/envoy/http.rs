@@ -16,6 +16,7 @@ use envoy_types::pb::envoy::extensions::http::early_header_mutation::header_muta
 use envoy_types::pb::envoy::extensions::http::original_ip_detection::custom_header::v3::CustomHeaderConfig;
 use envoy_types::pb::google::protobuf::Any;
 use higuma_api::TERMINATION_FILE_VARIABLE;
+use higuma_model::message;
 use higuma_policy::plan::UNDELIVERED_HEADER;
 
 use super::health::{GRPC_CHECK_PATH, SKIPPED_CHECK_STATUS};
@@ -73,15 +74,12 @@ pub(super) fn manager(
         if revision >= ListenerRevision::V2 {
             manager.early_header_mutation_extensions = vec![hide_mtls_from_scheme()];
         }
-        let deny = Rbac { rules: Some(rbac::deny_all()), ..Default::default() };
+        let deny = message!(Rbac { rules: Some(rbac::deny_all()) });
         manager.http_filters.insert(0, http_filter(RBAC_FILTER, pack(deny)));
         let forward = hcm::http_connection_manager::ForwardClientCertDetails::SanitizeSet;
         manager.forward_client_cert_details = forward.into();
         manager.set_current_client_cert_details =
-            Some(hcm::http_connection_manager::SetCurrentClientCertDetails {
-                uri: true,
-                ..Default::default()
-            });
+            Some(message!(hcm::http_connection_manager::SetCurrentClientCertDetails { uri: true }));
     }
     manager
 }
@@ -89,15 +87,16 @@ pub(super) fn manager(
 /// With direct access, no proxy has set the scheme of a request. Envoy would report the mTLS connection as `https`, and
 /// the application would redirect its client there.
 fn hide_mtls_from_scheme() -> TypedExtensionConfig {
-    let scheme = HeaderValueOption {
+    let scheme = message!(HeaderValueOption {
         append_action: HeaderAppendAction::AddIfAbsent.into(),
         ..header("x-forwarded-proto", "http", false)
-    };
-    let mutation = HeaderMutation { action: Some(header_mutation::Action::Append(scheme)) };
-    TypedExtensionConfig {
+    });
+    let mutation =
+        message!(HeaderMutation { action: Some(header_mutation::Action::Append(scheme)) });
+    message!(TypedExtensionConfig {
         name: "envoy.http.early_header_mutation.header_mutation".to_owned(),
-        typed_config: Some(pack(EarlyHeaderMutation { mutations: vec![mutation] })),
-    }
+        typed_config: Some(pack(message!(EarlyHeaderMutation { mutations: vec![mutation] }))),
+    })
 }
 
 /// Returns the filters of a cluster that sends HTTP/2 over TLS. Servers such as Kestrel reject the client's scheme there.
@@ -108,10 +107,10 @@ pub(super) fn use_https_scheme() -> Vec<hcm::HttpFilter> {
   request:headers():replace(":scheme", "https")
 end
 "#;
-    let lua = Lua { default_source_code: Some(inline_text(code.to_owned())), ..Default::default() };
+    let lua = message!(Lua { default_source_code: Some(inline_text(code.to_owned())) });
     vec![
         http_filter("higuma.filters.http.scheme", pack(lua)),
-        http_filter("envoy.filters.http.upstream_codec", pack(UpstreamCodec {})),
+        http_filter("envoy.filters.http.upstream_codec", pack(UpstreamCodec::default())),
     ]
 }
 
@@ -131,12 +130,11 @@ fn accept_added_headers(manager: &mut hcm::HttpConnectionManager) {
 fn limit_to_monitoring(manager: &mut hcm::HttpConnectionManager) {
     manager.max_request_headers_kb = uint32(MONITORING_HEADERS_KIB);
     manager.common_http_protocol_options.get_or_insert_default().max_headers_count = None;
-    manager.http2_protocol_options = Some(Http2ProtocolOptions {
+    manager.http2_protocol_options = Some(message!(Http2ProtocolOptions {
         max_concurrent_streams: uint32(MONITORING_STREAMS),
         initial_stream_window_size: uint32(MIN_WINDOW_BYTES),
-        initial_connection_window_size: uint32(MIN_WINDOW_BYTES),
-        ..Default::default()
-    });
+        initial_connection_window_size: uint32(MIN_WINDOW_BYTES)
+    }));
 }
 
 /// Also discards the responses that a client does not read. The agent limits their rate, so this bounds their memory.
@@ -162,21 +160,20 @@ pub(super) fn probes(route: &str) -> Filter {
 pub(super) fn fixed(routes: RouteConfiguration, revision: ListenerRevision) -> Filter {
     let route_specifier =
         Some(hcm::http_connection_manager::RouteSpecifier::RouteConfig(routes.clone()));
-    network_filter(hcm::HttpConnectionManager {
+    network_filter(message!(hcm::HttpConnectionManager {
         route_specifier,
         http2_protocol_options: Some(protocol::http2_server(revision)),
         ..base("", &routes.name, "unknown")
-    })
+    }))
 }
 
 /// Marks the local reply that an inbound sends when it cannot connect to the application.
 fn mark_undelivered() -> hcm::LocalReplyConfig {
-    let mapper = hcm::ResponseMapper {
+    let mapper = message!(hcm::ResponseMapper {
         filter: Some(failures::connect_failure()),
-        headers_to_add: vec![header(UNDELIVERED_HEADER, "true", false)],
-        ..Default::default()
-    };
-    hcm::LocalReplyConfig { mappers: vec![mapper], ..Default::default() }
+        headers_to_add: vec![header(UNDELIVERED_HEADER, "true", false)]
+    });
+    message!(hcm::LocalReplyConfig { mappers: vec![mapper] })
 }
 
 /// Drains the connection after an undelivered request. An ingress pins each connection to one
@@ -201,7 +198,7 @@ end
         "{prelude}function envoy_on_response(response)\n  if {condition} then\n    \
          response:streamInfo():drainConnectionUponCompletion()\n  end\nend\n"
     );
-    let lua = Lua { default_source_code: Some(inline_text(code)), ..Default::default() };
+    let lua = message!(Lua { default_source_code: Some(inline_text(code)) });
     http_filter(LUA_FILTER, pack(lua))
 }
 
@@ -218,7 +215,7 @@ pub(super) fn for_availability(availability: Availability) -> Option<(String, An
         Availability::OutOfService => refuse_proxies() + DRAIN,
     };
     let source = lua_per_route::Override::SourceCode(inline_text(code));
-    let config = LuaPerRoute { r#override: Some(source), ..Default::default() };
+    let config = message!(LuaPerRoute { r#override: Some(source) });
     Some((LUA_FILTER.to_owned(), pack(config)))
 }
 
@@ -257,10 +254,9 @@ fn base(route: &str, stat_prefix: &str, service: &str) -> hcm::HttpConnectionMan
     use hcm::http_connection_manager::{
         CodecType, RouteSpecifier, ServerHeaderTransformation, UpgradeConfig,
     };
-    let upgrade =
-        |name: &str| UpgradeConfig { upgrade_type: name.to_owned(), ..Default::default() };
-    let router = Router { suppress_envoy_headers: true, ..Default::default() };
-    hcm::HttpConnectionManager {
+    let upgrade = |name: &str| message!(UpgradeConfig { upgrade_type: name.to_owned() });
+    let router = message!(Router { suppress_envoy_headers: true });
+    message!(hcm::HttpConnectionManager {
         codec_type: CodecType::Auto.into(),
         stat_prefix: names::stat(stat_prefix),
         http_filters: vec![http_filter("envoy.filters.http.router", pack(router))],
@@ -273,12 +269,11 @@ fn base(route: &str, stat_prefix: &str, service: &str) -> hcm::HttpConnectionMan
         original_ip_detection_extensions: vec![untrusted_ip_detection()],
         // An application may reject a body before it is sent.
         proxy_100_continue: true,
-        route_specifier: Some(RouteSpecifier::Rds(hcm::Rds {
+        route_specifier: Some(RouteSpecifier::Rds(message!(hcm::Rds {
             config_source: Some(ads()),
             route_config_name: route.to_owned(),
-        })),
-        ..Default::default()
-    }
+        })))
+    })
 }
 
 /// Prevents callers from setting retries and timeouts through `x-envoy-*` headers. By default, and
@@ -286,18 +281,17 @@ fn base(route: &str, stat_prefix: &str, service: &str) -> hcm::HttpConnectionMan
 /// internal. An untrusted address from a detection extension is never internal.
 fn untrusted_ip_detection() -> TypedExtensionConfig {
     let header_name = ORIGIN_HEADER.to_owned();
-    TypedExtensionConfig {
+    message!(TypedExtensionConfig {
         name: "envoy.http.original_ip_detection.custom_header".to_owned(),
-        typed_config: Some(pack(CustomHeaderConfig { header_name, ..Default::default() })),
-    }
+        typed_config: Some(pack(message!(CustomHeaderConfig { header_name }))),
+    })
 }
 
 pub(super) fn http_filter(name: &str, config: Any) -> hcm::HttpFilter {
-    hcm::HttpFilter {
+    message!(hcm::HttpFilter {
         name: name.to_owned(),
-        config_type: Some(hcm::http_filter::ConfigType::TypedConfig(config)),
-        ..Default::default()
-    }
+        config_type: Some(hcm::http_filter::ConfigType::TypedConfig(config))
+    })
 }
 
 pub(super) fn network_filter(manager: hcm::HttpConnectionManager) -> Filter {

@@ -4,6 +4,7 @@
 //! GOAWAY makes the caller's proxy close the connection soon after its last response, and discard what its application
 //! has yet to read. So only a late request starts a drain. Proxies send none, because they reconnect sooner.
 
+use higuma_model::message;
 use envoy_types::pb::envoy::extensions::filters::common::set_filter_state::v3::FilterStateValue;
 use envoy_types::pb::envoy::extensions::filters::common::set_filter_state::v3::filter_state_value::{
     Key, Value,
@@ -56,13 +57,12 @@ pub(super) fn limit(
 }
 
 fn record_age() -> HttpFilter {
-    let age = FilterStateValue {
+    let age = message!(FilterStateValue {
         key: Some(Key::ObjectKey(AGE_KEY.to_owned())),
         factory_key: "envoy.string".to_owned(),
-        value: Some(Value::FormatString(text_format(AGE_FORMAT.to_owned()))),
-        ..Default::default()
-    };
-    let config = SetFilterState { on_request_headers: vec![age], ..Default::default() };
+        value: Some(Value::FormatString(text_format(AGE_FORMAT.to_owned())))
+    });
+    let config = message!(SetFilterState { on_request_headers: vec![age] });
     http_filter("envoy.filters.http.set_filter_state", pack(config))
 }
 
@@ -85,7 +85,7 @@ function envoy_on_response(response)
 end
 "#
     );
-    let lua = Lua { default_source_code: Some(inline_text(code)), ..Default::default() };
+    let lua = message!(Lua { default_source_code: Some(inline_text(code)) });
     http_filter("higuma.filters.http.connection_age", pack(lua))
 }
 
@@ -104,7 +104,7 @@ function envoy_on_response(response)
 end
 "#
     );
-    let lua = Lua { default_source_code: Some(inline_text(code)), ..Default::default() };
+    let lua = message!(Lua { default_source_code: Some(inline_text(code)) });
     http_filter("higuma.filters.http.connection_close", pack(lua))
 }
 

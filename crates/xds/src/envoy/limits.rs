@@ -20,6 +20,7 @@ use envoy_types::pb::envoy::extensions::filters::network::http_connection_manage
 use envoy_types::pb::envoy::extensions::filters::network::local_ratelimit::v3 as network;
 use envoy_types::pb::envoy::r#type::v3::{HttpStatus, TokenBucket};
 use envoy_types::pb::google::protobuf::Any;
+use higuma_model::message;
 use higuma_policy::plan::{
     Client, Fault, HeaderMatch, MAX_FAULTS, MAX_LIMIT_RESPONSES, Rate, RequestLimit,
 };
@@ -43,29 +44,27 @@ fn name(filter: &str, index: usize) -> String {
 
 /// Returns the filters of an inbound's connection manager.
 pub(super) fn filters() -> impl Iterator<Item = HttpFilter> {
-    let limit =
-        || pack(LocalRateLimit { stat_prefix: STAT_PREFIX.to_owned(), ..Default::default() });
+    let limit = || pack(message!(LocalRateLimit { stat_prefix: STAT_PREFIX.to_owned() }));
     let limits =
         (0..MAX_LIMIT_RESPONSES).map(move |index| http_filter(&name(LIMIT, index), limit()));
     let faults =
         (0..MAX_FAULTS).map(|index| http_filter(&name(FAULT, index), pack(HttpFault::default())));
-    limits.chain(faults).map(|filter| HttpFilter { disabled: true, ..filter })
+    limits.chain(faults).map(|filter| message!(HttpFilter { disabled: true, ..filter }))
 }
 
 fn bucket(Rate { count, interval }: Rate) -> Option<TokenBucket> {
-    Some(TokenBucket {
+    Some(message!(TokenBucket {
         max_tokens: count,
         tokens_per_fill: uint32(count),
         fill_interval: duration(interval),
-    })
+    }))
 }
 
 pub(super) fn connections(rate: Rate) -> Filter {
-    let config = network::LocalRateLimit {
+    let config = message!(network::LocalRateLimit {
         stat_prefix: "tcp_rate_limit".to_owned(),
-        token_bucket: bucket(rate),
-        ..Default::default()
-    };
+        token_bucket: bucket(rate)
+    });
     filter::inline("envoy.filters.network.local_ratelimit", pack(config))
 }
 
@@ -83,21 +82,21 @@ pub(super) fn requests(
             let index =
                 configs.iter().position(|(known, _)| *known == response).unwrap_or(configs.len());
             if index == configs.len() {
-                let always = Some(RuntimeFractionalPercent {
-                    default_value: per_million(1_000_000),
-                    ..Default::default()
-                });
-                let config = LocalRateLimit {
+                let always = Some(message!(RuntimeFractionalPercent {
+                    default_value: per_million(1_000_000)
+                }));
+                let config = message!(LocalRateLimit {
                     stat_prefix: STAT_PREFIX.to_owned(),
-                    status: Some(HttpStatus { code: status.unwrap_or(response.0).into() }),
+                    status: Some(message!(HttpStatus {
+                        code: status.unwrap_or(response.0).into()
+                    })),
                     // The default, `UNAVAILABLE`, would make callers eject the instance.
                     rate_limited_as_resource_exhausted: response.0 == TOO_MANY_REQUESTS,
                     response_headers_to_add: headers(&response.1),
                     token_bucket: bucket(UNLIMITED),
                     filter_enabled: always.clone(),
-                    filter_enforced: always,
-                    ..Default::default()
-                };
+                    filter_enforced: always
+                });
                 configs.push((response, config));
             }
             add_client(&mut configs[index].1, *rate, &conditions, &earlier);
@@ -116,11 +115,10 @@ pub(super) fn requests(
 
 /// Returns a route's configuration that turns off the filters of [`requests`].
 pub(super) fn exempt_from(filters: &[(String, Any)]) -> Vec<(String, Any)> {
-    let config = pack(LocalRateLimit {
+    let config = pack(message!(LocalRateLimit {
         stat_prefix: STAT_PREFIX.to_owned(),
-        token_bucket: bucket(UNLIMITED),
-        ..Default::default()
-    });
+        token_bucket: bucket(UNLIMITED)
+    }));
     filters.iter().map(|(name, _)| (name.clone(), config.clone())).collect()
 }
 
@@ -136,50 +134,52 @@ fn add_client(
     let all = earlier.iter().map(|conditions| (&conditions[..], false)).chain([(own, true)]);
     let actions =
         all.filter(|(conditions, _)| !conditions.is_empty()).map(|(conditions, is_expected)| {
-            rate_limit::Action {
-                action_specifier: Some(ActionSpecifier::HeaderValueMatch(HeaderValueMatch {
-                    descriptor_key: key.clone(),
-                    descriptor_value: value.clone(),
-                    expect_match: boolean(is_expected),
-                    headers: conditions.iter().map(header_matcher).collect(),
-                    ..Default::default()
-                })),
-            }
+            message!(rate_limit::Action {
+                action_specifier: Some(ActionSpecifier::HeaderValueMatch(message!(
+                    HeaderValueMatch {
+                        descriptor_key: key.clone(),
+                        descriptor_value: value.clone(),
+                        expect_match: boolean(is_expected),
+                        headers: conditions.iter().map(header_matcher).collect()
+                    }
+                ))),
+            })
         });
     let actions: Vec<_> = actions.collect();
     if actions.is_empty() {
         config.token_bucket = bucket(rate);
         return;
     }
-    let entries = vec![rate_limit_descriptor::Entry { key, value }; actions.len()];
-    config.descriptors.push(LocalRateLimitDescriptor {
-        entries,
-        token_bucket: bucket(rate),
-        ..Default::default()
-    });
-    config.rate_limits.push(RateLimit { actions, ..Default::default() });
+    let entries = vec![message!(rate_limit_descriptor::Entry { key, value }); actions.len()];
+    config
+        .descriptors
+        .push(message!(LocalRateLimitDescriptor { entries, token_bucket: bucket(rate) }));
+    config.rate_limits.push(message!(RateLimit { actions }));
 }
 
 /// Returns a route's configuration of each filter.
 pub(super) fn faults(faults: &[(Vec<HeaderMatch>, Fault)]) -> Vec<(String, Any)> {
-    let config = |(conditions, fault): &(Vec<HeaderMatch>, Fault)| HttpFault {
-        headers: conditions.iter().map(header_matcher).collect(),
-        delay: fault.delay.map(|(time, share)| FaultDelay {
-            percentage: per_million(share),
-            fault_delay_secifier: duration(time).map(fault_delay::FaultDelaySecifier::FixedDelay),
-        }),
-        abort: fault.abort.map(|(status, share)| FaultAbort {
-            percentage: per_million(share),
-            error_type: Some(fault_abort::ErrorType::HttpStatus(status.into())),
-            ..Default::default()
-        }),
-        response_rate_limit: fault.bandwidth.map(|(limit_kbps, share)| FaultRateLimit {
-            percentage: per_million(share),
-            limit_type: Some(fault_rate_limit::LimitType::FixedLimit(
-                fault_rate_limit::FixedLimit { limit_kbps },
-            )),
-        }),
-        ..Default::default()
+    let config = |(conditions, fault): &(Vec<HeaderMatch>, Fault)| {
+        message!(HttpFault {
+            headers: conditions.iter().map(header_matcher).collect(),
+            delay: fault.delay.map(|(time, share)| message!(FaultDelay {
+                percentage: per_million(share),
+                fault_delay_secifier: duration(time)
+                    .map(fault_delay::FaultDelaySecifier::FixedDelay),
+            })),
+            abort: fault.abort.map(|(status, share)| message!(FaultAbort {
+                percentage: per_million(share),
+                error_type: Some(fault_abort::ErrorType::HttpStatus(status.into()))
+            })),
+            response_rate_limit: fault.bandwidth.map(|(limit_kbps, share)| message!(
+                FaultRateLimit {
+                    percentage: per_million(share),
+                    limit_type: Some(fault_rate_limit::LimitType::FixedLimit(message!(
+                        fault_rate_limit::FixedLimit { limit_kbps }
+                    ),)),
+                }
+            ))
+        })
     };
     faults
         .iter()

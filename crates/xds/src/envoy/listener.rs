@@ -10,6 +10,7 @@ use envoy_types::pb::envoy::extensions::filters::network::http_connection_manage
 use envoy_types::pb::envoy::extensions::filters::network::sni_cluster::v3::SniCluster;
 use envoy_types::pb::google::protobuf::{BoolValue, Duration as ProtoDuration};
 use higuma_api::enforcement::Enforcement;
+use higuma_model::message;
 use higuma_policy::plan::{CONNECT_ATTEMPTS, Limit};
 use prost::Message as _;
 
@@ -124,7 +125,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             // If the address is one of this host's, the proxy's own connection arrives here again.
             let source_type = pb::filter_chain_match::ConnectionSourceType::External.into();
             listener.filter_chains[0].filter_chain_match =
-                Some(pb::FilterChainMatch { source_type, ..Default::default() });
+                Some(message!(pb::FilterChainMatch { source_type }));
             Encoded::new(listener, refs)
         }
         Handler::Redirected(unmatched) => {
@@ -169,15 +170,14 @@ fn http_filters(
 fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> pb::Listener {
     let chain = |mtls| {
         let limit = plan.connection_limit.map(limits::connections);
-        pb::FilterChain {
-            filters: limit.into_iter().chain(filters(mtls)).collect(),
-            ..Default::default()
-        }
+        message!(pb::FilterChain { filters: limit.into_iter().chain(filters(mtls)).collect() })
     };
-    let mtls = plan.mtls.as_ref().map(|authorization| pb::FilterChain {
-        transport_socket: Some(tls::downstream(authorization, plan.tls.as_deref())),
-        transport_socket_connect_timeout: handshake_timeout(plan),
-        ..chain(true)
+    let mtls = plan.mtls.as_ref().map(|authorization| {
+        message!(pb::FilterChain {
+            transport_socket: Some(tls::downstream(authorization, plan.tls.as_deref())),
+            transport_socket_connect_timeout: handshake_timeout(plan),
+            ..chain(true)
+        })
     });
     let direction = match plan.direction {
         Direction::Inbound => TrafficDirection::Inbound,
@@ -189,18 +189,17 @@ fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> p
         // Outbound clients are local, so the kernel reports a disconnect without keepalive.
         Direction::Outbound => None,
     };
-    let mut listener = pb::Listener {
+    let mut listener = message!(pb::Listener {
         name: plan.name(),
         address: Some(address(&plan.address.0.to_string(), plan.address.1)),
         traffic_direction: direction.into(),
         tcp_keepalive: keepalive.map(Keepalive::encode),
-        bind_to_port: plan.is_virtual.then_some(BoolValue { value: false }),
+        bind_to_port: plan.is_virtual.then_some(message!(BoolValue { value: false })),
         filter_chains: mtls
             .into_iter()
             .chain(plan.accepts_plaintext.then(|| chain(false)))
-            .collect(),
-        ..Default::default()
-    };
+            .collect()
+    });
     if plan.is_monitoring {
         listener.per_connection_buffer_limit_bytes = uint32(MONITORING_BUFFER_BYTES);
     }
@@ -230,11 +229,10 @@ pub(super) fn tls_inspector(plan: &ListenerPlan) -> pb::ListenerFilter {
         inspector.initial_read_buffer_size = uint32(INSPECTOR_BUFFER_BYTES);
     }
 
-    pb::ListenerFilter {
+    message!(pb::ListenerFilter {
         name: "envoy.filters.listener.tls_inspector".to_owned(),
-        config_type: Some(pb::listener_filter::ConfigType::TypedConfig(pack(inspector))),
-        ..Default::default()
-    }
+        config_type: Some(pb::listener_filter::ConfigType::TypedConfig(pack(inspector)))
+    })
 }
 
 /// Forwards TLS to the cluster that is named after its SNI. One chain serves all of them, whichever
@@ -255,7 +253,8 @@ fn by_sni(
         let proxy = filter::proxy(name, &[(cluster, 1)], Limit::Never, attempts);
         filter::inline(names::TCP_PROXY_FILTER, pack(proxy))
     };
-    let by_name = || filter::inline("envoy.filters.network.sni_cluster", pack(SniCluster {}));
+    let by_name =
+        || filter::inline("envoy.filters.network.sni_cluster", pack(SniCluster::default()));
     let mut listener = listener(plan, |_| vec![by_name(), proxy("unknown-sni".into())]);
     listener.filter_chains[0].name = name.to_owned();
     if plan.limits_connections {
@@ -265,10 +264,11 @@ fn by_sni(
     let with_own_chain = clusters
         .iter()
         .filter(|(name, fallback)| fallback.is_some() || ZonalSni::parse(name).is_some());
-    listener.filter_chains.extend(with_own_chain.map(|(cluster, _)| pb::FilterChain {
-        name: cluster.to_string(),
-        filters: vec![proxy(cluster.clone())],
-        ..Default::default()
+    listener.filter_chains.extend(with_own_chain.map(|(cluster, _)| {
+        message!(pb::FilterChain {
+            name: cluster.to_string(),
+            filters: vec![proxy(cluster.clone())]
+        })
     }));
     listener.listener_filters = vec![tls_inspector(plan)];
     for chain in chains {
@@ -310,14 +310,13 @@ fn terminating(
         metadata = Some(message::metadata("higuma", "permissions", text_value(digest(&rules))));
     }
     let transport_socket = Some(tls::downstream(&plan.mtls, plan.tls.as_deref()));
-    pb::FilterChain {
+    message!(pb::FilterChain {
         name: matcher::chain_name(plan),
         filters,
         transport_socket,
         transport_socket_connect_timeout: handshake_timeout,
-        metadata,
-        ..Default::default()
-    }
+        metadata
+    })
 }
 
 /// Returns the bytes that a chain and its matchers add to the listener of an egress.

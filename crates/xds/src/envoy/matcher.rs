@@ -18,6 +18,7 @@ use envoy_types::pb::xds::r#type::matcher::v3::matcher::{
 use envoy_types::pb::xds::r#type::matcher::v3::regex_matcher::{EngineType, GoogleRe2};
 use envoy_types::pb::xds::r#type::matcher::v3::string_matcher::MatchPattern;
 use envoy_types::pb::xds::r#type::matcher::v3::{Matcher, RegexMatcher, StringMatcher};
+use higuma_model::message;
 
 use super::message::pack;
 use super::tls;
@@ -29,15 +30,15 @@ use crate::world::Fallback;
 pub(super) fn sidecar(mtls: Option<String>, plaintext: Option<String>) -> Matcher {
     let matcher_type = mtls.clone().filter(|_| plaintext.is_some()).map(|mtls| {
         let alpn = MatchPattern::Contains(format!("'{}'", tls::CLIENT_ALPN));
-        first_of([when(pack(ApplicationProtocolInput {}), alpn, select(mtls))])
+        first_of([when(pack(ApplicationProtocolInput::default()), alpn, select(mtls))])
     });
-    Matcher { matcher_type, on_no_match: plaintext.or(mtls).map(select).map(Box::new) }
+    message!(Matcher { matcher_type, on_no_match: plaintext.or(mtls).map(select).map(Box::new) })
 }
 
 /// Accepts only SNIs of services, so that a client cannot select a bootstrap cluster.
 /// Selects `chain`, unless the SNI has no cluster but matches a fallback. `clusters` must be sorted.
 pub(super) fn ingress(chain: &str, clusters: &[(Arc<str>, Option<Fallback>)]) -> Matcher {
-    let on_sni = |pattern, on_match| when(pack(ServerNameInput {}), pattern, on_match);
+    let on_sni = |pattern, on_match| when(pack(ServerNameInput::default()), pattern, on_match);
     let services = clusters.chunk_by(|a, b| service_prefix(&a.0) == service_prefix(&b.0));
     let services = services.filter(|snis| snis.iter().any(|(_, fallback)| fallback.is_some()));
     let services = services.map(|snis| {
@@ -52,12 +53,15 @@ pub(super) fn ingress(chain: &str, clusters: &[(Arc<str>, Option<Fallback>)]) ->
             .map(|(sni, fallback)| on_sni(regex(&fallback.pattern), select(sni.to_string())));
         let matcher_type = Some(first_of(snis.iter().map(exact).chain(fallbacks)));
         let prefix = MatchPattern::Prefix(service_prefix(&snis[0].0).to_owned());
-        on_sni(prefix, nested(Matcher { matcher_type, on_no_match: None }))
+        on_sni(prefix, nested(message!(Matcher { matcher_type, on_no_match: None })))
     });
     let zonal = clusters.iter().filter_map(|(cluster, _)| by_zone(cluster));
     let others = ["}", ".ms", ".mzms"]
         .map(|suffix| on_sni(MatchPattern::Suffix(suffix.to_owned()), select(chain.to_owned())));
-    Matcher { matcher_type: Some(first_of(services.chain(zonal).chain(others))), on_no_match: None }
+    message!(Matcher {
+        matcher_type: Some(first_of(services.chain(zonal).chain(others))),
+        on_no_match: None
+    })
 }
 
 /// Selects the chain of a cluster, if its name is a [`ZonalSni`].
@@ -65,11 +69,16 @@ fn by_zone(cluster: &str) -> Option<FieldMatcher> {
     let ZonalSni { sni, zone } = ZonalSni::parse(cluster)?;
     let alpn = format!("'{}'", names::zone_alpn(zone));
     let predicate = vec![
-        is(pack(ServerNameInput {}), MatchPattern::Exact(sni.to_owned())),
-        is(pack(ApplicationProtocolInput {}), MatchPattern::Contains(alpn)),
+        is(pack(ServerNameInput::default()), MatchPattern::Exact(sni.to_owned())),
+        is(pack(ApplicationProtocolInput::default()), MatchPattern::Contains(alpn)),
     ];
-    let both = Predicate { match_type: Some(MatchType::AndMatcher(PredicateList { predicate })) };
-    Some(FieldMatcher { predicate: Some(both), on_match: Some(select(cluster.to_owned())) })
+    let both = message!(Predicate {
+        match_type: Some(MatchType::AndMatcher(message!(PredicateList { predicate })))
+    });
+    Some(message!(FieldMatcher {
+        predicate: Some(both),
+        on_match: Some(select(cluster.to_owned()))
+    }))
 }
 
 /// Selects one of an egress's own chains, or else passes the connection to `others`.
@@ -82,20 +91,23 @@ pub(super) fn egress(chains: &[EgressChain], others: Matcher) -> Matcher {
     let mut matchers = Vec::new();
     for chain in &chains {
         let exact = MatchPattern::Exact(chain.sni.to_string());
-        matchers.push(when(pack(ServerNameInput {}), exact, select(chain_name(chain))));
+        matchers.push(when(pack(ServerNameInput::default()), exact, select(chain_name(chain))));
     }
     for chain in chains {
         let Some(pattern) = &chain.pattern else { continue };
-        matchers.push(FieldMatcher {
+        matchers.push(message!(FieldMatcher {
             predicate: Some(sni_matches(pattern)),
             on_match: Some(select(chain_name(chain))),
-        });
+        }));
     }
-    Matcher { matcher_type: Some(first_of(matchers)), on_no_match: Some(Box::new(nested(others))) }
+    message!(Matcher {
+        matcher_type: Some(first_of(matchers)),
+        on_no_match: Some(Box::new(nested(others)))
+    })
 }
 
 fn sni_matches(pattern: &SniPattern) -> Predicate {
-    let matches = |expression: &str| is(pack(ServerNameInput {}), regex(expression));
+    let matches = |expression: &str| is(pack(ServerNameInput::default()), regex(expression));
     if pattern.excluded.is_empty() {
         return matches(&pattern.included);
     }
@@ -103,9 +115,11 @@ fn sni_matches(pattern: &SniPattern) -> Predicate {
     let mut predicate = vec![matches(&pattern.included)];
     for excluded in &pattern.excluded {
         let negation = MatchType::NotMatcher(Box::new(matches(excluded)));
-        predicate.push(Predicate { match_type: Some(negation) });
+        predicate.push(message!(Predicate { match_type: Some(negation) }));
     }
-    Predicate { match_type: Some(MatchType::AndMatcher(PredicateList { predicate })) }
+    message!(Predicate {
+        match_type: Some(MatchType::AndMatcher(message!(PredicateList { predicate })))
+    })
 }
 
 pub(super) fn chain_name(chain: &EgressChain) -> String {
@@ -116,14 +130,17 @@ fn regex(pattern: &str) -> MatchPattern {
     /// Matches no part of an SNI. It keeps RE2 from building a one-pass table, so a long pattern takes 7 KB instead of 47.
     const AMBIGUOUS_START: &str = r"(?:.\x00)?";
 
-    MatchPattern::SafeRegex(RegexMatcher {
+    MatchPattern::SafeRegex(message!(RegexMatcher {
         regex: format!("{AMBIGUOUS_START}{pattern}"),
-        engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
-    })
+        engine_type: Some(EngineType::GoogleRe2(GoogleRe2::default())),
+    }))
 }
 
 fn nested(matcher: Matcher) -> OnMatch {
-    OnMatch { on_match: Some(on_match::OnMatch::Matcher(matcher.into())), keep_matching: false }
+    message!(OnMatch {
+        on_match: Some(on_match::OnMatch::Matcher(matcher.into())),
+        keep_matching: false
+    })
 }
 
 /// Returns the `service{` of an SNI.
@@ -132,30 +149,33 @@ fn service_prefix(sni: &str) -> &str {
 }
 
 pub(super) fn first_of(matchers: impl IntoIterator<Item = FieldMatcher>) -> MatcherType {
-    MatcherType::MatcherList(MatcherList { matchers: matchers.into_iter().collect() })
+    MatcherType::MatcherList(message!(MatcherList { matchers: matchers.into_iter().collect() }))
 }
 
 pub(super) fn when(input: Any, pattern: MatchPattern, on_match: OnMatch) -> FieldMatcher {
-    FieldMatcher { predicate: Some(is(input, pattern)), on_match: Some(on_match) }
+    message!(FieldMatcher { predicate: Some(is(input, pattern)), on_match: Some(on_match) })
 }
 
 pub(super) fn is(input: Any, pattern: MatchPattern) -> Predicate {
-    let pattern = StringMatcher { match_pattern: Some(pattern), ignore_case: false };
+    let pattern = message!(StringMatcher { match_pattern: Some(pattern), ignore_case: false });
     predicate(input, single_predicate::Matcher::ValueMatch(pattern))
 }
 
 pub(super) fn predicate(input: Any, matcher: single_predicate::Matcher) -> Predicate {
-    let input = Some(TypedExtensionConfig { name: "input".to_owned(), typed_config: Some(input) });
-    Predicate {
-        match_type: Some(MatchType::SinglePredicate(SinglePredicate {
+    let input = Some(message!(TypedExtensionConfig {
+        name: "input".to_owned(),
+        typed_config: Some(input)
+    }));
+    message!(Predicate {
+        match_type: Some(MatchType::SinglePredicate(message!(SinglePredicate {
             input,
             matcher: Some(matcher),
-        })),
-    }
+        }))),
+    })
 }
 
 pub(super) fn select(chain: String) -> OnMatch {
-    let typed_config = Some(pack(StringValue { value: chain }));
-    let action = TypedExtensionConfig { name: "chain".to_owned(), typed_config };
-    OnMatch { on_match: Some(on_match::OnMatch::Action(action)), keep_matching: false }
+    let typed_config = Some(pack(message!(StringValue { value: chain })));
+    let action = message!(TypedExtensionConfig { name: "chain".to_owned(), typed_config });
+    message!(OnMatch { on_match: Some(on_match::OnMatch::Action(action)), keep_matching: false })
 }

@@ -13,25 +13,26 @@ use envoy_types::pb::google::protobuf::{
     Any, BoolValue, Duration, Struct, UInt32Value, Value, value,
 };
 use envoy_types::util::pack_any;
+use higuma_model::message;
 use higuma_policy::plan::{HeaderMatch, HeaderUpdate, Limit, ValueMatch};
 use prost::{Message, Name};
 
 pub(super) fn uint32(value: u32) -> Option<UInt32Value> {
-    Some(UInt32Value { value })
+    Some(message!(UInt32Value { value }))
 }
 
 pub(super) fn boolean(value: bool) -> Option<BoolValue> {
-    Some(BoolValue { value })
+    Some(message!(BoolValue { value }))
 }
 
 pub(super) fn seconds(seconds: i64) -> Option<Duration> {
-    Some(Duration { seconds, nanos: 0 })
+    Some(message!(Duration { seconds, nanos: 0 }))
 }
 
 pub(super) fn duration(time: std::time::Duration) -> Option<Duration> {
     let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
     let nanos = i32::try_from(time.subsec_nanos()).expect("invariant: subsecond nanos fit in i32");
-    Some(Duration { seconds, nanos })
+    Some(message!(Duration { seconds, nanos }))
 }
 
 /// Encodes "no limit" as 0, because an unset field selects Envoy's default.
@@ -54,65 +55,59 @@ pub(crate) fn pack<M: Message + Name>(message: M) -> Any {
 
 /// Builds a TCP socket address. `address` must be an IP address.
 pub(super) fn address(address: &str, port: u16) -> core::Address {
-    let socket = core::SocketAddress {
+    let socket = message!(core::SocketAddress {
         address: address.to_owned(),
-        port_specifier: Some(core::socket_address::PortSpecifier::PortValue(u32::from(port))),
-        ..Default::default()
-    };
-    core::Address { address: Some(core::address::Address::SocketAddress(socket)) }
+        port_specifier: Some(core::socket_address::PortSpecifier::PortValue(u32::from(port)))
+    });
+    message!(core::Address { address: Some(core::address::Address::SocketAddress(socket)) })
 }
 
 /// Returns the config source for the ADS stream.
 pub(super) fn ads() -> core::ConfigSource {
-    core::ConfigSource {
+    message!(core::ConfigSource {
         resource_api_version: core::ApiVersion::V3.into(),
         config_source_specifier: Some(core::config_source::ConfigSourceSpecifier::Ads(
             core::AggregatedConfigSource::default(),
-        )),
-        ..Default::default()
-    }
+        ))
+    })
 }
 
 pub(super) fn exact(value: String) -> StringMatcher {
     higuma_meter::checkpoint();
-    StringMatcher { match_pattern: Some(MatchPattern::Exact(value)), ..Default::default() }
+    message!(StringMatcher { match_pattern: Some(MatchPattern::Exact(value)) })
 }
 
 pub(super) fn prefix(value: String) -> StringMatcher {
     higuma_meter::checkpoint();
-    StringMatcher { match_pattern: Some(MatchPattern::Prefix(value)), ..Default::default() }
+    message!(StringMatcher { match_pattern: Some(MatchPattern::Prefix(value)) })
 }
 
 /// Matches the entire string against an RE2 pattern.
 pub(super) fn regex(regex: String) -> StringMatcher {
     higuma_meter::checkpoint();
-    let regex = RegexMatcher { regex, ..Default::default() };
-    StringMatcher { match_pattern: Some(MatchPattern::SafeRegex(regex)), ..Default::default() }
+    let regex = message!(RegexMatcher { regex });
+    message!(StringMatcher { match_pattern: Some(MatchPattern::SafeRegex(regex)) })
 }
 
 pub(super) fn inline(bytes: &[u8]) -> core::DataSource {
-    core::DataSource {
-        specifier: Some(core::data_source::Specifier::InlineBytes(bytes.to_vec())),
-        ..Default::default()
-    }
+    message!(core::DataSource {
+        specifier: Some(core::data_source::Specifier::InlineBytes(bytes.to_vec()))
+    })
 }
 
 pub(super) fn inline_text(text: String) -> core::DataSource {
-    core::DataSource {
-        specifier: Some(core::data_source::Specifier::InlineString(text)),
-        ..Default::default()
-    }
+    message!(core::DataSource { specifier: Some(core::data_source::Specifier::InlineString(text)) })
 }
 
 /// Builds a plain access log format.
 pub(super) fn text_format(line: String) -> core::SubstitutionFormatString {
     let format = core::substitution_format_string::Format::TextFormatSource(inline_text(line));
-    core::SubstitutionFormatString { format: Some(format), ..Default::default() }
+    message!(core::SubstitutionFormatString { format: Some(format) })
 }
 
 pub(super) fn text_value(text: String) -> Value {
     higuma_meter::checkpoint();
-    Value { kind: Some(value::Kind::StringValue(text)) }
+    message!(Value { kind: Some(value::Kind::StringValue(text)) })
 }
 
 /// Builds the metadata with an endpoint's labels, or with the one label that it must have.
@@ -121,11 +116,8 @@ pub(super) fn host_metadata(labels: Value) -> core::Metadata {
 }
 
 pub(super) fn metadata(namespace: &str, key: &str, value: Value) -> core::Metadata {
-    let fields = Struct { fields: [(key.to_owned(), value)].into() };
-    core::Metadata {
-        filter_metadata: [(namespace.to_owned(), fields)].into(),
-        ..Default::default()
-    }
+    let fields = message!(Struct { fields: [(key.to_owned(), value)].into() });
+    message!(core::Metadata { filter_metadata: [(namespace.to_owned(), fields)].into() })
 }
 
 /// Returns the matcher for a value, or `None` if only its presence matters.
@@ -142,11 +134,7 @@ pub(super) fn header_matcher(HeaderMatch { name, value }: &HeaderMatch) -> Heade
     higuma_meter::checkpoint();
     let presence = HeaderMatchSpecifier::PresentMatch(*value == ValueMatch::Present);
     let specifier = string_matcher(value).map_or(presence, HeaderMatchSpecifier::StringMatch);
-    HeaderMatcher {
-        name: name.clone(),
-        header_match_specifier: Some(specifier),
-        ..Default::default()
-    }
+    message!(HeaderMatcher { name: name.clone(), header_match_specifier: Some(specifier) })
 }
 
 /// Adds a header. Unless `append` is set, it replaces any existing values.
@@ -155,14 +143,12 @@ pub(super) fn header(key: &str, value: &str, append: bool) -> core::HeaderValueO
     use core::header_value_option::HeaderAppendAction::{
         AppendIfExistsOrAdd, OverwriteIfExistsOrAdd,
     };
-    let header =
-        core::HeaderValue { key: key.to_owned(), value: value.to_owned(), ..Default::default() };
-    core::HeaderValueOption {
+    let header = message!(core::HeaderValue { key: key.to_owned(), value: value.to_owned() });
+    message!(core::HeaderValueOption {
         header: Some(header),
         append_action: if append { AppendIfExistsOrAdd } else { OverwriteIfExistsOrAdd }.into(),
-        keep_empty_value: value.is_empty(),
-        ..Default::default()
-    }
+        keep_empty_value: value.is_empty()
+    })
 }
 
 /// Encodes a length-delimited protobuf field.
@@ -182,12 +168,12 @@ pub(super) fn map_field(number: u32, entries: &[(String, Any)]) -> Vec<u8> {
 }
 
 pub(super) fn per_million(numerator: u32) -> Option<FractionalPercent> {
-    Some(FractionalPercent { numerator, denominator: DenominatorType::Million.into() })
+    Some(message!(FractionalPercent { numerator, denominator: DenominatorType::Million.into() }))
 }
 
 /// Converts parts per million.
 pub(super) fn percent(per_million: u32) -> Option<Percent> {
-    Some(Percent { value: f64::from(per_million) / 10_000.0 })
+    Some(message!(Percent { value: f64::from(per_million) / 10_000.0 }))
 }
 
 pub(super) fn headers(updates: &[HeaderUpdate]) -> Vec<core::HeaderValueOption> {
@@ -195,5 +181,5 @@ pub(super) fn headers(updates: &[HeaderUpdate]) -> Vec<core::HeaderValueOption> 
 }
 
 pub(super) fn cidr(ip: std::net::IpAddr, length: u8) -> core::CidrRange {
-    core::CidrRange { address_prefix: ip.to_string(), prefix_len: uint32(length.into()) }
+    message!(core::CidrRange { address_prefix: ip.to_string(), prefix_len: uint32(length.into()) })
 }

@@ -6,17 +6,18 @@ use envoy_types::pb::envoy::config::core::v3::TypedExtensionConfig;
 use envoy_types::pb::envoy::extensions::filters::http::header_mutation::v3 as filter;
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpFilter;
 use envoy_types::pb::envoy::extensions::http::early_header_mutation::header_mutation::v3 as early;
+use higuma_model::message;
 
 use super::http::http_filter;
 use super::message::{header, pack};
 
 /// Sets a header, unless the format string `value` expands to nothing.
 pub(super) fn set(name: &str, value: &str) -> HeaderMutation {
-    HeaderMutation { action: Some(Action::Append(header(name, value, false))) }
+    message!(HeaderMutation { action: Some(Action::Append(header(name, value, false))) })
 }
 
 pub(super) fn remove(name: &str) -> HeaderMutation {
-    HeaderMutation { action: Some(Action::Remove(name.to_owned())) }
+    message!(HeaderMutation { action: Some(Action::Remove(name.to_owned())) })
 }
 
 /// Renames a header, if the request has it.
@@ -26,14 +27,14 @@ pub(super) fn rename(from: &str, to: &str) -> Vec<HeaderMutation> {
 
 /// Returns an extension that applies mutations before Envoy samples and routes a request.
 pub(super) fn early(mutations: Vec<HeaderMutation>) -> TypedExtensionConfig {
-    TypedExtensionConfig {
+    message!(TypedExtensionConfig {
         name: "envoy.http.early_header_mutation.header_mutation".to_owned(),
-        typed_config: Some(pack(early::HeaderMutation { mutations })),
-    }
+        typed_config: Some(pack(message!(early::HeaderMutation { mutations }))),
+    })
 }
 
 /// Returns a filter that applies mutations after Envoy has selected a route.
 pub(super) fn filter(name: &str, request_mutations: Vec<HeaderMutation>) -> HttpFilter {
-    let mutations = Some(filter::Mutations { request_mutations, ..Default::default() });
-    http_filter(name, pack(filter::HeaderMutation { mutations, ..Default::default() }))
+    let mutations = Some(message!(filter::Mutations { request_mutations }));
+    http_filter(name, pack(message!(filter::HeaderMutation { mutations })))
 }

@@ -19,7 +19,7 @@ use envoy_types::pb::xds::r#type::matcher::v3::matcher::matcher_list::predicate:
 };
 use envoy_types::pb::xds::r#type::matcher::v3::matcher::matcher_list::{FieldMatcher, Predicate};
 use envoy_types::pb::xds::r#type::matcher::v3::string_matcher::MatchPattern;
-use higuma_model::vip;
+use higuma_model::{message, vip};
 use higuma_policy::plan::{Host, Limit, PassthroughMatch, PassthroughProtocol};
 
 use super::listener::tls_inspector;
@@ -56,11 +56,14 @@ pub(super) fn listener(
     let mut add = |mut conditions: Vec<Predicate>, chain: pb::FilterChain| {
         let predicate = match conditions.len() {
             1 => conditions.pop(),
-            _ => Some(Predicate {
-                match_type: Some(MatchType::AndMatcher(PredicateList { predicate: conditions })),
-            }),
+            _ => Some(message!(Predicate {
+                match_type: Some(MatchType::AndMatcher(message!(PredicateList {
+                    predicate: conditions
+                }))),
+            })),
         };
-        matchers.push(FieldMatcher { predicate, on_match: Some(select(chain.name.clone())) });
+        matchers
+            .push(message!(FieldMatcher { predicate, on_match: Some(select(chain.name.clone())) }));
         if chain_names.insert(chain.name.clone()) {
             chains.push(chain);
         }
@@ -101,7 +104,10 @@ pub(super) fn listener(
             Host::Name(_) if entry.protocol.is_http() => {
                 http_chain(entry.port, &unmatched.allowed, plan.revision)
             }
-            _ => pb::FilterChain { name: chain_name(entry), ..tcp_chain(&Ok(cluster.clone())) },
+            _ => message!(pb::FilterChain {
+                name: chain_name(entry),
+                ..tcp_chain(&Ok(cluster.clone()))
+            }),
         };
         add(conditions(entry), chain);
     }
@@ -117,7 +123,7 @@ pub(super) fn listener(
     let on_no_match = Some(Box::new(select(chains[0].name.clone())));
     let matcher_type = (!matchers.is_empty()).then(|| first_of(matchers));
     (listener.filter_chains, listener.filter_chain_matcher) =
-        (chains, Some(Matcher { matcher_type, on_no_match }));
+        (chains, Some(message!(Matcher { matcher_type, on_no_match })));
 
     if plan.is_internal {
         listener.address = None;
@@ -141,10 +147,16 @@ fn chain_name(PassthroughMatch { host, port, protocol }: &PassthroughMatch) -> S
 }
 
 fn is_within(cidr_ranges: Vec<CidrRange>) -> Predicate {
-    let typed_config = Some(pack(Ip { cidr_ranges, stat_prefix: "passthrough".to_owned() }));
-    let matcher =
-        TypedExtensionConfig { name: "envoy.matching.matchers.ip".to_owned(), typed_config };
-    predicate(pack(input::DestinationIpInput {}), single_predicate::Matcher::CustomMatch(matcher))
+    let typed_config =
+        Some(pack(message!(Ip { cidr_ranges, stat_prefix: "passthrough".to_owned() })));
+    let matcher = message!(TypedExtensionConfig {
+        name: "envoy.matching.matchers.ip".to_owned(),
+        typed_config
+    });
+    predicate(
+        pack(input::DestinationIpInput::default()),
+        single_predicate::Matcher::CustomMatch(matcher),
+    )
 }
 
 /// Combines at least one predicate. A list needs two.
@@ -152,24 +164,29 @@ fn any_of(mut predicate: Vec<Predicate>) -> Predicate {
     if predicate.len() == 1 {
         return predicate.remove(0);
     }
-    Predicate { match_type: Some(MatchType::OrMatcher(PredicateList { predicate })) }
+    message!(Predicate {
+        match_type: Some(MatchType::OrMatcher(message!(PredicateList { predicate })))
+    })
 }
 
 fn has_port(port: u16) -> Predicate {
-    is(pack(input::DestinationPortInput {}), MatchPattern::Exact(port.to_string()))
+    is(pack(input::DestinationPortInput::default()), MatchPattern::Exact(port.to_string()))
 }
 
 fn conditions(PassthroughMatch { host, port, protocol }: &PassthroughMatch) -> Vec<Predicate> {
     let port = port.map(has_port);
     let transport = |name: &str| {
-        is(pack(input::TransportProtocolInput {}), MatchPattern::Exact(name.to_owned()))
+        is(pack(input::TransportProtocolInput::default()), MatchPattern::Exact(name.to_owned()))
     };
     let protocol = match protocol {
         PassthroughProtocol::Tcp | PassthroughProtocol::Mysql => Vec::new(),
         PassthroughProtocol::Tls => vec![transport("tls")],
         _ => vec![
             transport("raw_buffer"),
-            is(pack(input::ApplicationProtocolInput {}), MatchPattern::Prefix("'h".to_owned())),
+            is(
+                pack(input::ApplicationProtocolInput::default()),
+                MatchPattern::Prefix("'h".to_owned()),
+            ),
         ],
     };
     let host = match host {
@@ -178,7 +195,7 @@ fn conditions(PassthroughMatch { host, port, protocol }: &PassthroughMatch) -> V
         }
         Host::Name(_) if protocol.len() > 1 => None,
         Host::Name(name) => Some(is(
-            pack(input::ServerNameInput {}),
+            pack(input::ServerNameInput::default()),
             match name.strip_prefix('*') {
                 Some(suffix) => MatchPattern::Suffix(suffix.to_owned()),
                 None => MatchPattern::Exact(name.clone()),
@@ -194,11 +211,10 @@ pub(super) fn tcp_chain(to: &Result<Arc<str>, Refusal>) -> pb::FilterChain {
     let mut proxy = filter::proxy(&cluster, &[(cluster.clone(), 1)], Limit::Never, 1);
     proxy.access_log.extend(to.as_ref().err().copied().map(failures::refused));
     let name = to.as_ref().map_or_else(|refusal| format!("{refusal:?}"), ToString::to_string);
-    pb::FilterChain {
+    message!(pb::FilterChain {
         name,
-        filters: vec![filter::inline(names::TCP_PROXY_FILTER, pack(proxy))],
-        ..Default::default()
-    }
+        filters: vec![filter::inline(names::TCP_PROXY_FILTER, pack(proxy))]
+    })
 }
 
 fn resolving_chain(name: &str) -> pb::FilterChain {
@@ -216,13 +232,13 @@ fn http_chain(
 ) -> pb::FilterChain {
     let host = |name: &str, action| {
         let path_specifier = Some(route::route_match::PathSpecifier::Prefix("/".to_owned()));
-        let r#match = Some(route::RouteMatch { path_specifier, ..Default::default() });
-        let routes = vec![route::Route { r#match, action: Some(action), ..Default::default() }];
+        let r#match = Some(message!(route::RouteMatch { path_specifier }));
+        let routes = vec![message!(route::Route { r#match, action: Some(action) })];
         let mut domains = vec![name.to_owned()];
         if name != "*" {
             domains.push(format!("{name}."));
         }
-        route::VirtualHost { name: name.to_owned(), domains, routes, ..Default::default() }
+        message!(route::VirtualHost { name: name.to_owned(), domains, routes })
     };
     let mut seen = BTreeSet::new();
     let hosts = allowed.iter().filter_map(|(entry, cluster)| {
@@ -232,23 +248,21 @@ fn http_chain(
             && seen.insert(name);
         let cluster_specifier =
             Some(route::route_action::ClusterSpecifier::Cluster(cluster.to_string()));
-        let action =
-            route::RouteAction { cluster_specifier, timeout: seconds(0), ..Default::default() };
+        let action = message!(route::RouteAction { cluster_specifier, timeout: seconds(0) });
         is_here.then(|| host(name, route::route::Action::Route(action)))
     });
     let body = Some(inline_text("no MeshPassthrough allows this host\n".to_owned()));
-    let denied = route::DirectResponseAction { status: 503, body, ..Default::default() };
+    let denied = message!(route::DirectResponseAction { status: 503, body });
     let name = format!("meshpassthrough:http:{}", port.unwrap_or_default());
-    let routes = route::RouteConfiguration {
+    let routes = message!(route::RouteConfiguration {
         name: name.clone(),
         virtual_hosts: hosts
             .chain([host("*", route::route::Action::DirectResponse(denied))])
             .collect(),
         ignore_port_in_host_matching: true,
-        validate_clusters: boolean(false),
-        ..Default::default()
-    };
-    pb::FilterChain { name, filters: vec![http::fixed(routes, revision)], ..Default::default() }
+        validate_clusters: boolean(false)
+    });
+    message!(pb::FilterChain { name, filters: vec![http::fixed(routes, revision)] })
 }
 
 /// Adds the listener filters that find the protocol and the server name, if a match needs them.
@@ -257,14 +271,18 @@ fn add_inspectors(listener: &mut pb::Listener, plan: &ListenerPlan, allowed: &[A
         return;
     }
 
-    let filter = |name: &str, config| pb::ListenerFilter {
-        name: format!("envoy.filters.listener.{name}"),
-        config_type: Some(pb::listener_filter::ConfigType::TypedConfig(config)),
-        filter_disabled: None,
+    let filter = |name: &str, config| {
+        message!(pb::ListenerFilter {
+            name: format!("envoy.filters.listener.{name}"),
+            config_type: Some(pb::listener_filter::ConfigType::TypedConfig(config)),
+            filter_disabled: None,
+        })
     };
     // `use_original_dst` adds this filter only after the others, which would see the redirect port.
     listener.listener_filters = vec![filter("original_dst", pack(OriginalDst::default()))];
-    for mut inspector in [tls_inspector(plan), filter("http_inspector", pack(HttpInspector {}))] {
+    for mut inspector in
+        [tls_inspector(plan), filter("http_inspector", pack(HttpInspector::default()))]
+    {
         if !plan.is_internal {
             inspector.filter_disabled = Some(uninspected_ports(allowed));
         }
@@ -280,16 +298,18 @@ fn add_inspectors(listener: &mut pb::Listener, plan: &ListenerPlan, allowed: &[A
 /// Matches the ports that need no inspection. Without an internal listener, inspectors also see the traffic to services.
 fn uninspected_ports(allowed: &[Allowed]) -> pb::ListenerFilterChainMatchPredicate {
     use pb::listener_filter_chain_match_predicate::{MatchSet, Rule};
-    let rule = |rule| pb::ListenerFilterChainMatchPredicate { rule: Some(rule) };
+    let rule = |rule| message!(pb::ListenerFilterChainMatchPredicate { rule: Some(rule) });
     let any_of = |ports: Vec<u16>| {
         let port = |port: u16| {
-            rule(Rule::DestinationPortRange(Int32Range {
+            rule(Rule::DestinationPortRange(message!(Int32Range {
                 start: port.into(),
                 end: i32::from(port) + 1,
-            }))
+            })))
         };
         // A set needs two rules, and no connection has port 0.
-        rule(Rule::OrMatch(MatchSet { rules: ports.into_iter().chain([0]).map(port).collect() }))
+        rule(Rule::OrMatch(message!(MatchSet {
+            rules: ports.into_iter().chain([0]).map(port).collect()
+        })))
     };
 
     let entries = allowed.iter().map(|(entry, _)| entry);

@@ -3,6 +3,7 @@
 
 use envoy_types::pb::envoy::config::core::v3 as pb;
 use envoy_types::pb::google::protobuf::UInt64Value;
+use higuma_model::message;
 
 use super::message::{boolean, regex, seconds, uint32};
 use crate::proxy::ListenerRevision;
@@ -45,26 +46,24 @@ const IGNORED_UPGRADES: &str = "(?i)tls/.*|[^stw].*";
 
 /// Returns HTTP/1 options. `service` is the default host for HTTP/1.0 requests.
 pub(super) fn http1(service: &str) -> pb::Http1ProtocolOptions {
-    pb::Http1ProtocolOptions {
+    message!(pb::Http1ProtocolOptions {
         accept_http_10: true,
         default_host_for_http_10: service.to_owned(),
         enable_trailers: true,
-        ignore_http_11_upgrade: vec![regex(IGNORED_UPGRADES.to_owned())],
-        ..Default::default()
-    }
+        ignore_http_11_upgrade: vec![regex(IGNORED_UPGRADES.to_owned())]
+    })
 }
 
 /// Returns HTTP/2 options. HTTP/1.1 upgrades are tunneled as extended CONNECT (RFC 8441).
 pub(super) fn http2() -> pb::Http2ProtocolOptions {
-    pb::Http2ProtocolOptions {
+    message!(pb::Http2ProtocolOptions {
         allow_connect: true,
         max_header_field_size_kb: uint32(MAX_HEADER_FIELD_KIB),
         max_outbound_frames: uint32(MAX_QUEUED_FRAMES),
         max_outbound_control_frames: uint32(MAX_CANCELLATIONS),
         // One malformed message must not end the other streams of its connection.
-        override_stream_error_on_invalid_http_message: boolean(true),
-        ..Default::default()
-    }
+        override_stream_error_on_invalid_http_message: boolean(true)
+    })
 }
 
 /// Keeps stalled streams from blocking the others of their connection.
@@ -78,13 +77,13 @@ pub(super) fn isolate_streams(options: &mut pb::Http2ProtocolOptions) {
 /// Returns HTTP/2 listener options. A gRPC client uses one connection, and would queue calls above
 /// a stream limit.
 pub(super) fn http2_server(revision: ListenerRevision) -> pb::Http2ProtocolOptions {
-    let cancellations = Some(UInt64Value { value: MAX_CANCELLATIONS.into() });
-    let mut options = pb::Http2ProtocolOptions {
+    let cancellations = Some(message!(UInt64Value { value: MAX_CANCELLATIONS.into() }));
+    let mut options = message!(pb::Http2ProtocolOptions {
         max_concurrent_streams: uint32(UNLIMITED),
         stream_reset_burst: cancellations,
         stream_reset_rate: cancellations,
         ..http2()
-    };
+    });
     if revision >= ListenerRevision::V2 {
         isolate_streams(&mut options);
     }
@@ -96,26 +95,24 @@ pub(super) fn http2_server(revision: ListenerRevision) -> pb::Http2ProtocolOptio
 /// After a GOAWAY and its last response, nghttp2 sends no more pings, so their timeout closes the connection. The codec
 /// oghttp2 does send them, but in Envoy 1.40 the server of a mirror can crash it.
 pub(super) fn http2_client() -> pb::Http2ProtocolOptions {
-    let pings = pb::KeepaliveSettings {
+    let pings = message!(pb::KeepaliveSettings {
         interval: seconds(PING_INTERVAL_SECS),
-        timeout: seconds(PING_TIMEOUT_SECS),
-        ..Default::default()
-    };
-    pb::Http2ProtocolOptions { connection_keepalive: Some(pings), ..http2() }
+        timeout: seconds(PING_TIMEOUT_SECS)
+    });
+    message!(pb::Http2ProtocolOptions { connection_keepalive: Some(pings), ..http2() })
 }
 
 /// Returns the options shared by all HTTP versions.
 pub(super) fn common() -> pb::HttpProtocolOptions {
-    pb::HttpProtocolOptions { max_headers_count: uint32(MAX_HEADERS), ..Default::default() }
+    message!(pb::HttpProtocolOptions { max_headers_count: uint32(MAX_HEADERS) })
 }
 
 /// Returns the [`common`] options plus a size limit for response headers.
 pub(super) fn common_client() -> pb::HttpProtocolOptions {
-    pb::HttpProtocolOptions {
+    message!(pb::HttpProtocolOptions {
         max_headers_count: uint32(MAX_HEADERS),
-        max_response_headers_kb: uint32(MAX_HEADERS_KIB),
-        ..Default::default()
-    }
+        max_response_headers_kb: uint32(MAX_HEADERS_KIB)
+    })
 }
 
 /// The TCP keepalive of a connection. It survives an outage for as long as the probes take.
@@ -136,10 +133,10 @@ impl Keepalive {
     pub(super) const SLOW: Self = Self { idle_seconds: 300, interval_seconds: 30, probes: 4 };
 
     pub(super) fn encode(self) -> pb::TcpKeepalive {
-        pb::TcpKeepalive {
+        message!(pb::TcpKeepalive {
             keepalive_time: uint32(self.idle_seconds),
             keepalive_interval: uint32(self.interval_seconds),
             keepalive_probes: uint32(self.probes),
-        }
+        })
     }
 }

@@ -3,6 +3,7 @@
 use envoy_types::pb::envoy::config::rbac::v3 as pb;
 use envoy_types::pb::envoy::config::rbac::v3::principal::{Authenticated, Identifier, Set};
 use envoy_types::pb::envoy::r#type::matcher::v3::StringMatcher;
+use higuma_model::message;
 use higuma_model::spec::{SERVICE_TAG, Tags};
 use higuma_policy::kinds::MESH_TRAFFIC_PERMISSION;
 use higuma_policy::plan::{Access, Client, ClientSet};
@@ -16,7 +17,7 @@ const ANY_VALUE: &str = "[^/]+";
 
 /// Returns rules that deny every caller.
 pub(super) fn deny_all() -> pb::Rbac {
-    pb::Rbac { action: pb::rbac::Action::Allow.into(), ..Default::default() }
+    message!(pb::Rbac { action: pb::rbac::Action::Allow.into() })
 }
 
 /// The RBAC rules of an inbound.
@@ -74,13 +75,9 @@ fn principals(mesh: &str, sets: &[ClientSet<'_>]) -> Vec<pb::Principal> {
 
 /// Builds rules with a single policy, because a map with several has no deterministic encoding.
 fn policy(action: pb::rbac::Action, name: &str, principals: Vec<pb::Principal>) -> pb::Rbac {
-    let anything = pb::Permission { rule: Some(pb::permission::Rule::Any(true)) };
-    let policy = pb::Policy { permissions: vec![anything], principals, ..Default::default() };
-    pb::Rbac {
-        action: action.into(),
-        policies: [(name.to_owned(), policy)].into(),
-        ..Default::default()
-    }
+    let anything = message!(pb::Permission { rule: Some(pb::permission::Rule::Any(true)) });
+    let policy = message!(pb::Policy { permissions: vec![anything], principals });
+    message!(pb::Rbac { action: action.into(), policies: [(name.to_owned(), policy)].into() })
 }
 
 fn clients_principal(mesh: &str, ClientSet { include, exclude }: &ClientSet<'_>) -> pb::Principal {
@@ -102,7 +99,7 @@ fn client(mesh: &str, client: &Client) -> pb::Principal {
 
 fn from_id(identifier: Identifier) -> pb::Principal {
     higuma_meter::checkpoint();
-    pb::Principal { identifier: Some(identifier) }
+    message!(pb::Principal { identifier: Some(identifier) })
 }
 
 fn not(principal: pb::Principal) -> pb::Principal {
@@ -110,16 +107,16 @@ fn not(principal: pb::Principal) -> pb::Principal {
 }
 
 fn both(a: pb::Principal, b: pb::Principal) -> pb::Principal {
-    from_id(Identifier::AndIds(Set { ids: vec![a, b] }))
+    from_id(Identifier::AndIds(message!(Set { ids: vec![a, b] })))
 }
 
 fn any_of(mut ids: Vec<pb::Principal>) -> pb::Principal {
-    if ids.len() == 1 { ids.remove(0) } else { from_id(Identifier::OrIds(Set { ids })) }
+    if ids.len() == 1 { ids.remove(0) } else { from_id(Identifier::OrIds(message!(Set { ids }))) }
 }
 
 /// Matches a client certificate with at least one matching URI.
 fn authenticated(uri: StringMatcher) -> pb::Principal {
-    from_id(Identifier::Authenticated(Authenticated { principal_name: Some(uri) }))
+    from_id(Identifier::Authenticated(message!(Authenticated { principal_name: Some(uri) })))
 }
 
 /// Matches all tags of a source. The service `*` matches any certificate from the mesh.
@@ -129,7 +126,7 @@ fn principal(mesh: &str, tags: &Tags) -> pb::Principal {
     match all.len() {
         0 => from_id(Identifier::Any(true)),
         1 => all.remove(0),
-        _ => from_id(Identifier::AndIds(Set { ids: all })),
+        _ => from_id(Identifier::AndIds(message!(Set { ids: all }))),
     }
 }
 

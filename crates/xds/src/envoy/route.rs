@@ -8,6 +8,7 @@ use envoy_types::pb::envoy::config::route::v3 as pb;
 use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::{Rbac, RbacPerRoute};
 use envoy_types::pb::envoy::r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher};
 use envoy_types::pb::google::protobuf::{Any, BoolValue, UInt64Value};
+use higuma_model::message;
 use higuma_policy::Destination;
 use higuma_policy::plan::{
     Action, Backend, Forward, HashPolicy, HashSource, HeaderMatch, HostRewrite, Limit, Mirror,
@@ -37,13 +38,12 @@ const ROUTE_FILTERS: u32 = 13;
 
 pub(super) fn encode(plan: &RouteTable) -> NamedResource {
     let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
-    let mut configuration = pack(pb::RouteConfiguration {
+    let mut configuration = pack(message!(pb::RouteConfiguration {
         name: plan.name.to_string(),
         request_headers_to_add: headers(plan.add_to_requests.as_slice()),
         request_headers_to_remove: names(plan.remove_from_requests),
-        response_headers_to_remove: names(plan.remove_from_responses),
-        ..Default::default()
-    });
+        response_headers_to_remove: names(plan.remove_from_responses)
+    }));
     configuration.value.extend(field(VIRTUAL_HOSTS, &virtual_host(plan)));
     let destinations = plan.routes.iter().flat_map(RoutePlan::destinations);
     let clusters = destinations.map(|destination| names::backend(Some(destination)));
@@ -68,17 +68,18 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
     for route in routes.iter_mut().filter(|_| plan.rewrites_host) {
         if let Some(pb::route::Action::Route(action)) = &mut route.action {
             let automatic =
-                pb::route_action::HostRewriteSpecifier::AutoHostRewrite(BoolValue { value: true });
+                pb::route_action::HostRewriteSpecifier::AutoHostRewrite(message!(BoolValue {
+                    value: true
+                }));
             action.host_rewrite_specifier.get_or_insert(automatic);
         }
     }
-    let host = pb::VirtualHost {
+    let host = message!(pb::VirtualHost {
         name: plan.host.to_string(),
         routes: Vec::from_iter(plan.forwards_to_proxies.then(reject_invalid_host)),
         domains: vec!["*".to_owned()],
-        retry_policy: take_common_retries(&mut routes),
-        ..Default::default()
-    };
+        retry_policy: take_common_retries(&mut routes)
+    });
     let mut filters = limits::requests(&plan.limits, plan.access.has_mtls(), None);
     let mut health_checks = Vec::new();
     if let Some(default) = routes.last()
@@ -105,11 +106,11 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
 fn rbac_override(access: &RouteAccess) -> Option<RbacPerRoute> {
     match access {
         RouteAccess::NotApplicable => None,
-        RouteAccess::Open => Some(RbacPerRoute { rbac: None }),
+        RouteAccess::Open => Some(message!(RbacPerRoute { rbac: None })),
         RouteAccess::Restricted(authorization) => {
             let RbacRules { rules, shadow } = rbac::build_rules(authorization);
-            let rbac = Rbac { rules: Some(rules), shadow_rules: shadow, ..Default::default() };
-            Some(RbacPerRoute { rbac: Some(rbac) })
+            let rbac = message!(Rbac { rules: Some(rules), shadow_rules: shadow });
+            Some(message!(RbacPerRoute { rbac: Some(rbac) }))
         }
     }
 }
@@ -120,17 +121,15 @@ fn reject_invalid_host() -> pb::Route {
     const BAD_REQUEST: u32 = 400;
 
     let is_invalid = HeaderMatch::new(":authority", ValueMatch::Regex("|.*@.*".to_owned()));
-    let response = pb::DirectResponseAction { status: BAD_REQUEST, ..Default::default() };
-    pb::Route {
+    let response = message!(pb::DirectResponseAction { status: BAD_REQUEST });
+    message!(pb::Route {
         name: names::INVALID_HOST_ROUTE.to_owned(),
-        r#match: Some(pb::RouteMatch {
+        r#match: Some(message!(pb::RouteMatch {
             path_specifier: Some(pb::route_match::PathSpecifier::Prefix("/".to_owned())),
-            headers: vec![header_matcher(&is_invalid)],
-            ..Default::default()
-        }),
-        action: Some(pb::route::Action::DirectResponse(response)),
-        ..Default::default()
-    }
+            headers: vec![header_matcher(&is_invalid)]
+        })),
+        action: Some(pb::route::Action::DirectResponse(response))
+    })
 }
 
 /// Encodes copies of the default route for health checks. They have no faults, and their own token buckets, so that
@@ -174,16 +173,15 @@ fn take_common_retries(routes: &mut [pb::Route]) -> Option<pb::RetryPolicy> {
 
 /// Builds one Envoy route for each retry rule of `plan`.
 fn routes(plan: &RoutePlan) -> Vec<pb::Route> {
-    let route = pb::Route {
+    let route = message!(pb::Route {
         name: plan.name().unwrap_or_default(),
         r#match: Some(route_match(&plan.matches)),
         action: Some(action(plan)),
         request_headers_to_add: headers(&plan.request_headers.update),
         request_headers_to_remove: plan.request_headers.remove.clone(),
         response_headers_to_add: headers(&plan.response_headers.update),
-        response_headers_to_remove: plan.response_headers.remove.clone(),
-        ..Default::default()
-    };
+        response_headers_to_remove: plan.response_headers.remove.clone()
+    });
     if plan.retries.is_empty() || !matches!(plan.action, Action::Forward(_)) {
         return vec![route];
     }
@@ -193,7 +191,8 @@ fn routes(plan: &RoutePlan) -> Vec<pb::Route> {
         route
             .request_headers_to_add
             .extend(is_from_policy.then(|| header(RETRY_POLICY_HEADER, "true", false)));
-        route.request_body_buffer_limit = retry.max_body_bytes.map(|value| UInt64Value { value });
+        route.request_body_buffer_limit =
+            retry.max_body_bytes.map(|value| message!(UInt64Value { value }));
         if let Some(pb::route::Action::Route(action)) = &mut route.action {
             action.retry_policy = Some(retries::policy(retry));
         }
@@ -211,36 +210,34 @@ fn route_match(RequestMatch { path, headers, query }: &RequestMatch) -> pb::Rout
         PathMatch::Exact(path) => PathSpecifier::Path(path),
         PathMatch::Prefix(prefix) => PathSpecifier::Prefix(prefix),
         PathMatch::Segments(prefix) => PathSpecifier::PathSeparatedPrefix(prefix),
-        PathMatch::Regex(regex) => {
-            PathSpecifier::SafeRegex(RegexMatcher { regex, ..Default::default() })
-        }
+        PathMatch::Regex(regex) => PathSpecifier::SafeRegex(message!(RegexMatcher { regex })),
     };
-    let query = query.iter().map(|(name, value)| pb::QueryParameterMatcher {
-        name: name.clone(),
-        query_parameter_match_specifier: string_matcher(value)
-            .map(QueryParameterMatchSpecifier::StringMatch),
+    let query = query.iter().map(|(name, value)| {
+        message!(pb::QueryParameterMatcher {
+            name: name.clone(),
+            query_parameter_match_specifier: string_matcher(value)
+                .map(QueryParameterMatchSpecifier::StringMatch),
+        })
     });
-    pb::RouteMatch {
+    message!(pb::RouteMatch {
         path_specifier: Some(path),
         headers: headers.iter().map(header_matcher).collect(),
-        query_parameters: query.collect(),
-        ..Default::default()
-    }
+        query_parameters: query.collect()
+    })
 }
 
 fn action(plan: &RoutePlan) -> pb::route::Action {
     match &plan.action {
-        Action::Forward(conf) => pb::route::Action::Route(pb::RouteAction {
+        Action::Forward(conf) => pb::route::Action::Route(message!(pb::RouteAction {
             hash_policy: plan.hashes.iter().map(hash).collect(),
             ..forward(conf, &plan.timeouts)
-        }),
+        })),
         Action::Redirect(conf) => pb::route::Action::Redirect(redirect(conf)),
         Action::Respond(status, body) => {
-            pb::route::Action::DirectResponse(pb::DirectResponseAction {
+            pb::route::Action::DirectResponse(message!(pb::DirectResponseAction {
                 status: u32::from(*status),
-                body: Some(inline_text(body.clone())),
-                ..Default::default()
-            })
+                body: Some(inline_text(body.clone()))
+            }))
         }
     }
 }
@@ -249,23 +246,20 @@ fn action(plan: &RoutePlan) -> pb::route::Action {
 fn forward(plan: &Forward, timeouts: &RequestTimeouts) -> pb::RouteAction {
     use pb::route_action::{ClusterNotFoundResponseCode, HostRewriteSpecifier, MaxStreamDuration};
     let max_duration = unless_default(timeouts.stream, Limit::Never);
-    let mut action = pb::RouteAction {
+    let mut action = message!(pb::RouteAction {
         cluster_specifier: Some(clusters(&plan.backends)),
         timeout: unless_default(timeouts.request, DEFAULT_TIMEOUT),
         idle_timeout: unless_default(timeouts.stream_idle, Limit::Never),
-        max_stream_duration: max_duration.map(|time| MaxStreamDuration {
-            max_stream_duration: Some(time),
-            ..Default::default()
-        }),
+        max_stream_duration: max_duration
+            .map(|time| message!(MaxStreamDuration { max_stream_duration: Some(time) })),
         host_rewrite_specifier: plan.host.as_ref().map(|host| match host {
             HostRewrite::Literal(host) => HostRewriteSpecifier::HostRewriteLiteral(host.clone()),
             HostRewrite::FromPath(regex) => {
                 HostRewriteSpecifier::HostRewritePathRegex(substitute(regex))
             }
         }),
-        request_mirror_policies: plan.mirrors.iter().map(mirror).collect(),
-        ..Default::default()
-    };
+        request_mirror_policies: plan.mirrors.iter().map(mirror).collect()
+    });
     if plan.backends.iter().any(|backend| backend.destination.is_none()) {
         action.cluster_not_found_response_code =
             ClusterNotFoundResponseCode::InternalServerError.into();
@@ -282,38 +276,45 @@ fn hash(HashPolicy { source, is_terminal }: &HashPolicy) -> pb::route_action::Ha
     use pb::route_action::hash_policy::{self as hash, PolicySpecifier};
     let specifier = match source.clone() {
         HashSource::Header(header_name) => {
-            PolicySpecifier::Header(hash::Header { header_name, regex_rewrite: None })
+            PolicySpecifier::Header(message!(hash::Header { header_name, regex_rewrite: None }))
         }
-        HashSource::Cookie { name, ttl, path } => PolicySpecifier::Cookie(hash::Cookie {
+        HashSource::Cookie { name, ttl, path } => PolicySpecifier::Cookie(message!(hash::Cookie {
             name,
             ttl: ttl.and_then(duration),
             path,
             attributes: Vec::new(),
-        }),
+        })),
         HashSource::SourceIp => {
-            PolicySpecifier::ConnectionProperties(hash::ConnectionProperties { source_ip: true })
+            PolicySpecifier::ConnectionProperties(message!(hash::ConnectionProperties {
+                source_ip: true
+            }))
         }
         HashSource::QueryParameter(name) => {
-            PolicySpecifier::QueryParameter(hash::QueryParameter { name })
+            PolicySpecifier::QueryParameter(message!(hash::QueryParameter { name }))
         }
-        HashSource::FilterState(key) => PolicySpecifier::FilterState(hash::FilterState { key }),
+        HashSource::FilterState(key) => {
+            PolicySpecifier::FilterState(message!(hash::FilterState { key }))
+        }
     };
-    pb::route_action::HashPolicy { policy_specifier: Some(specifier), terminal: *is_terminal }
+    message!(pb::route_action::HashPolicy {
+        policy_specifier: Some(specifier),
+        terminal: *is_terminal
+    })
 }
 
 fn clusters(backends: &[Backend]) -> pb::route_action::ClusterSpecifier {
     use pb::route_action::ClusterSpecifier;
-    let weight = |backend: &Backend| pb::weighted_cluster::ClusterWeight {
-        name: names::backend(backend.destination.as_ref()),
-        weight: uint32(backend.weight),
-        ..Default::default()
+    let weight = |backend: &Backend| {
+        message!(pb::weighted_cluster::ClusterWeight {
+            name: names::backend(backend.destination.as_ref()),
+            weight: uint32(backend.weight)
+        })
     };
     match backends {
         [only] => ClusterSpecifier::Cluster(names::backend(only.destination.as_ref())),
-        several => ClusterSpecifier::WeightedClusters(pb::WeightedCluster {
-            clusters: several.iter().map(weight).collect(),
-            ..Default::default()
-        }),
+        several => ClusterSpecifier::WeightedClusters(message!(pb::WeightedCluster {
+            clusters: several.iter().map(weight).collect()
+        })),
     }
 }
 
@@ -322,14 +323,12 @@ fn mirror_cluster(destination: &Destination) -> String {
 }
 
 fn mirror(Mirror { destination, per_million }: &Mirror) -> pb::route_action::RequestMirrorPolicy {
-    pb::route_action::RequestMirrorPolicy {
+    message!(pb::route_action::RequestMirrorPolicy {
         cluster: mirror_cluster(destination),
-        runtime_fraction: Some(core::RuntimeFractionalPercent {
-            default_value: super::message::per_million(*per_million),
-            ..Default::default()
-        }),
-        ..Default::default()
-    }
+        runtime_fraction: Some(message!(core::RuntimeFractionalPercent {
+            default_value: super::message::per_million(*per_million)
+        }))
+    })
 }
 
 fn redirect(plan: &Redirect) -> pb::RedirectAction {
@@ -341,7 +340,7 @@ fn redirect(plan: &Redirect) -> pb::RedirectAction {
         308 => RedirectResponseCode::PermanentRedirect,
         _ => RedirectResponseCode::Found,
     };
-    pb::RedirectAction {
+    message!(pb::RedirectAction {
         scheme_rewrite_specifier: plan
             .scheme
             .map(|scheme| SchemeRewriteSpecifier::SchemeRedirect(scheme.to_owned())),
@@ -351,14 +350,13 @@ fn redirect(plan: &Redirect) -> pb::RedirectAction {
             PathRewrite::Prefix(prefix) => PathRewriteSpecifier::PrefixRewrite(prefix.clone()),
             PathRewrite::Regex(regex) => PathRewriteSpecifier::RegexRewrite(substitute(regex)),
         }),
-        response_code: code.into(),
-        ..Default::default()
-    }
+        response_code: code.into()
+    })
 }
 
 fn substitute(RegexReplace { pattern, substitution }: &RegexReplace) -> RegexMatchAndSubstitute {
-    let pattern = Some(RegexMatcher { regex: pattern.clone(), ..Default::default() });
-    RegexMatchAndSubstitute { pattern, substitution: substitution.clone() }
+    let pattern = Some(message!(RegexMatcher { regex: pattern.clone() }));
+    message!(RegexMatchAndSubstitute { pattern, substitution: substitution.clone() })
 }
 
 #[cfg(test)]
@@ -367,14 +365,11 @@ mod tests {
 
     #[test]
     fn moves_retry_policy_only_if_all_routes_have_it() {
-        let policy =
-            |count| Some(pb::RetryPolicy { num_retries: uint32(count), ..Default::default() });
-        let route = |retry_policy| pb::Route {
-            action: Some(pb::route::Action::Route(pb::RouteAction {
-                retry_policy,
-                ..Default::default()
-            })),
-            ..Default::default()
+        let policy = |count| Some(message!(pb::RetryPolicy { num_retries: uint32(count) }));
+        let route = |retry_policy| {
+            message!(pb::Route {
+                action: Some(pb::route::Action::Route(message!(pb::RouteAction { retry_policy })))
+            })
         };
         let mut equal = [route(policy(2)), pb::Route::default(), route(policy(2))];
         assert_eq!(take_common_retries(&mut equal), policy(2));

@@ -6,6 +6,7 @@
 //! in the connection manager, so that no update can separate them.
 
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3 as hcm;
+use higuma_model::message;
 use serde_json::Value;
 
 use super::message::{inline_text, uint32};
@@ -22,12 +23,11 @@ pub(super) fn hide_from_outlier_detection(manager: &mut hcm::HttpConnectionManag
     let mutations = vec![mutation::set(ALTERNATE_STATUS_HEADER, "true")];
     manager.http_filters.insert(0, mutation::filter(FILTER, mutations));
 
-    let mapper = hcm::ResponseMapper {
+    let mapper = message!(hcm::ResponseMapper {
         filter: Some(failures::timeout()),
         status_code: uint32(GATEWAY_TIMEOUT),
-        body: Some(inline_text(BODY.to_owned())),
-        ..Default::default()
-    };
+        body: Some(inline_text(BODY.to_owned()))
+    });
     manager.local_reply_config.get_or_insert_default().mappers.push(mapper);
 }
 

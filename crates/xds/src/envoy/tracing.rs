@@ -6,6 +6,7 @@ use envoy_types::pb::envoy::config::trace::v3 as pb;
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::http_connection_manager as hcm;
 use envoy_types::pb::envoy::r#type::tracing::v3::{CustomTag, custom_tag};
+use higuma_model::message;
 use higuma_policy::plan::{
     Collector, CollectorProtocol, HeaderMatch, SpanTag, Tracer, Tracing, ValueMatch,
 };
@@ -80,14 +81,13 @@ pub(super) fn match_client_request_id(mut route: Route) -> Vec<Route> {
 
 pub(super) fn config(plan: &Tracing, service: &str) -> hcm::Tracing {
     let [overall_sampling, client_sampling, random_sampling] = plan.sampling.map(percent);
-    hcm::Tracing {
+    message!(hcm::Tracing {
         overall_sampling,
         client_sampling,
         random_sampling,
         custom_tags: plan.tags.iter().map(tag).collect(),
-        provider: Some(provider(plan, service.to_owned())),
-        ..Default::default()
-    }
+        provider: Some(provider(plan, service.to_owned()))
+    })
 }
 
 fn provider(
@@ -99,81 +99,76 @@ fn provider(
         (names::collector(collector), collector.authority());
     let (name, config) = match *tracer {
         Tracer::Zipkin { is_proto, has_long_ids, shares_spans } => {
-            let config = pb::ZipkinConfig {
+            let config = message!(pb::ZipkinConfig {
                 collector_cluster,
                 collector_hostname,
                 collector_endpoint: if collector.path.is_empty() { "/" } else { &collector.path }
                     .to_owned(),
                 collector_endpoint_version: if is_proto { HttpProto } else { HttpJson }.into(),
                 trace_id_128bit: has_long_ids,
-                shared_span_context: boolean(shares_spans),
-                ..Default::default()
-            };
+                shared_span_context: boolean(shares_spans)
+            });
             ("zipkin", pack(config))
         }
         Tracer::Datadog { .. } => (
             "datadog",
-            pack(pb::DatadogConfig {
+            pack(message!(pb::DatadogConfig {
                 collector_cluster,
                 collector_hostname,
                 service_name,
                 remote_config: None,
-            }),
+            })),
         ),
         Tracer::OpenTelemetry => {
             let (grpc_service, http_service) =
                 (grpc_service(collector), http_service(collector, "traces"));
             (
                 "opentelemetry",
-                pack(pb::OpenTelemetryConfig {
+                pack(message!(pb::OpenTelemetryConfig {
                     grpc_service,
                     http_service,
-                    service_name,
-                    ..Default::default()
-                }),
+                    service_name
+                })),
             )
         }
     };
     let config_type = Some(pb::tracing::http::ConfigType::TypedConfig(config));
-    pb::tracing::Http { name: format!("envoy.tracers.{name}"), config_type }
+    message!(pb::tracing::Http { name: format!("envoy.tracers.{name}"), config_type })
 }
 
 fn tag(SpanTag { name, header, value }: &SpanTag) -> CustomTag {
     let source = match header.clone() {
-        Some(name) => custom_tag::Type::RequestHeader(custom_tag::Header {
+        Some(name) => custom_tag::Type::RequestHeader(message!(custom_tag::Header {
             name,
             default_value: value.clone(),
-        }),
-        None => custom_tag::Type::Literal(custom_tag::Literal { value: value.clone() }),
+        })),
+        None => custom_tag::Type::Literal(message!(custom_tag::Literal { value: value.clone() })),
     };
-    CustomTag { tag: name.clone(), r#type: Some(source) }
+    message!(CustomTag { tag: name.clone(), r#type: Some(source) })
 }
 
 /// Returns `None` unless the collector uses gRPC.
 pub(super) fn grpc_service(collector: &Collector) -> Option<core::GrpcService> {
     use core::grpc_service::{EnvoyGrpc, TargetSpecifier};
     // The default authority is the cluster's name, which is not a valid one.
-    let target = EnvoyGrpc {
+    let target = message!(EnvoyGrpc {
         cluster_name: names::collector(collector),
-        authority: collector.authority(),
-        ..Default::default()
-    };
-    let service = core::GrpcService {
-        target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
-        ..Default::default()
-    };
+        authority: collector.authority()
+    });
+    let service =
+        message!(core::GrpcService { target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)) });
     (collector.protocol == CollectorProtocol::Grpc).then_some(service)
 }
 
 /// Returns `None` if the collector uses gRPC.
 pub(super) fn http_service(collector: &Collector, signal: &str) -> Option<core::HttpService> {
-    let http_uri = Some(core::HttpUri {
+    let http_uri = Some(message!(core::HttpUri {
         uri: collector.url(signal),
         timeout: seconds(EXPORT_TIMEOUT_SECS),
         http_upstream_type: Some(core::http_uri::HttpUpstreamType::Cluster(names::collector(
             collector,
         ))),
-    });
+    }));
     (collector.protocol != CollectorProtocol::Grpc)
-        .then(|| core::HttpService { http_uri, ..Default::default() })
+        .then(|| message!(core::HttpService { http_uri }))
 }

@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use envoy_types::pb::google::protobuf::Any;
-use higuma_model::{Capability, Metric, QuotaScope, quota_remedy};
+use higuma_model::{Capability, Metric, QuotaScope, message, quota_remedy};
 use higuma_policy::plan::{Operation, Patch, PatchChange, PatchTarget};
 use higuma_policy::{Tags, envoy_json};
 use serde_json::Value;
@@ -130,7 +130,7 @@ fn run_one(
     budget: &mut Budget,
 ) -> Result<Option<Arc<Encoded>>, EditError> {
     budget.charge_patch(current.size())?;
-    let Any { type_url, value } = current.any();
+    let Any { type_url, value, .. } = current.any();
     let before = envoy_json::decode(&type_url, &value)?;
 
     let Some(mut after) = edit::apply(patch, before.clone(), budget)? else { return Ok(None) };
@@ -159,7 +159,7 @@ fn run_one(
     let refs = References { is_patched: true, ..current.refs().clone() };
     let hash = digest(format!("{}{id}", current.version()).as_bytes());
     let version = chains::with_hash(current.version(), &hash);
-    Ok(Some(Encoded::with_version(Any { type_url, value }, version, refs)))
+    Ok(Some(Encoded::with_version(message!(Any { type_url, value }), version, refs)))
 }
 
 /// What the conditions of a patch are compared with.
@@ -265,10 +265,10 @@ fn added(id: &PatchId, patch: &Patch) -> Option<(Arc<str>, Arc<Encoded>)> {
     else {
         return None;
     };
-    let any = Any {
+    let any = message!(Any {
         type_url: resource_type(patch).url(),
         value: envoy_json::encode(patch.target.message(), json).ok()?,
-    };
+    });
     Some((
         json["name"].as_str()?.into(),
         Encoded::with_version(

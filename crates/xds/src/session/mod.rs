@@ -28,6 +28,7 @@ use std::sync::Arc;
 use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse, Resource,
 };
+use higuma_model::message;
 
 use crate::config::{Config, Encoded, NamedResource, ResourceType, ResourceUpdate, Resources};
 use crate::dependencies::PlanState;
@@ -451,22 +452,20 @@ impl Session {
             upserts.iter().any(|(_, resource)| resource.refs().has_health_check);
         self.last_nonce += 1;
         let versions = self.target.unwrap_or_default();
-        DeltaDiscoveryResponse {
+        message!(DeltaDiscoveryResponse {
             system_version_info: format!("{}/{}", versions.owner, versions.local),
             resources: upserts.iter().map(|(name, encoded)| resource(name, encoded)).collect(),
             type_url: kind.url(),
             removed_resources: removed.iter().map(ToString::to_string).collect(),
-            nonce: self.last_nonce.to_string(),
-            ..Default::default()
-        }
+            nonce: self.last_nonce.to_string()
+        })
     }
 }
 
 fn resource(name: &str, encoded: &Encoded) -> Resource {
-    Resource {
+    message!(Resource {
         name: name.to_owned(),
         version: encoded.version().to_owned(),
-        resource: Some(encoded.any()),
-        ..Default::default()
-    }
+        resource: Some(encoded.any())
+    })
 }

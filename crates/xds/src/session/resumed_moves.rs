@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use envoy_types::pb::envoy::config::cluster::v3::Cluster;
+use higuma_model::message;
 
 use super::Session;
 use crate::config::{Encoded, NamedResource, References, ResourceType};
@@ -37,7 +38,7 @@ impl Session {
         }
 
         let emptied = |name: &Arc<str>| {
-            let cluster = Cluster { name: name.to_string(), ..Cluster::default() };
+            let cluster = message!(Cluster { name: name.to_string() });
             (name.clone(), Encoded::new(cluster, References::default()))
         };
         self.resumed_moves.iter().map(emptied).collect()

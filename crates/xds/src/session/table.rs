@@ -204,12 +204,13 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use envoy_types::pb::envoy::config::cluster::v3::Cluster;
+    use higuma_model::message;
 
     use super::*;
     use crate::config::References;
 
     fn resources(content: &str) -> Resources {
-        let cluster = Cluster { name: content.to_owned(), ..Cluster::default() };
+        let cluster = message!(Cluster { name: content.to_owned() });
         [("a".into(), Encoded::new(cluster, References::default()))].into()
     }
 

@@ -15,6 +15,7 @@ use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::Secret;
 use envoy_types::pb::google::rpc::Status;
 use envoy_types::util::pack_any;
 use higuma_api::enforcement::Enforcement;
+use higuma_model::message;
 use higuma_policy::plan::Access;
 
 use super::*;
@@ -29,37 +30,32 @@ use ResourceType::{
 pub(super) fn config(clusters: &str, listeners: &str, routes: &str) -> Config {
     let mut config = Config::default();
     for (name, bytes, _) in parse_specs(clusters) {
-        let cluster = Cluster {
+        let cluster = message!(Cluster {
             name: name.into(),
             alt_stat_name: bytes.into(),
-            eds_cluster_config: Some(Default::default()),
-            ..Default::default()
-        };
+            eds_cluster_config: Some(Default::default())
+        });
         config.clusters.insert(name.into(), Encoded::new(cluster, References::default()));
-        let endpoints = ClusterLoadAssignment { cluster_name: name.into(), ..Default::default() };
+        let endpoints = message!(ClusterLoadAssignment { cluster_name: name.into() });
         config.endpoints.insert(name.into(), Encoded::new(endpoints, References::default()));
     }
     for (name, bytes, used) in parse_specs(listeners) {
         let filters = used.iter().filter(|name| **name != "!").copied().map(filter_to).collect();
-        let filter_chains = vec![FilterChain { filters, ..Default::default() }];
+        let filter_chains = vec![message!(FilterChain { filters })];
         let uses = match used.first().and_then(|name| name.strip_prefix('/')) {
             Some(route) => References { routes: vec![route.into()], ..References::default() },
             None if used == ["!"] => References { is_placeholder: true, ..References::default() },
             None => References::clusters(used.iter().map(|name| (*name).into())),
         };
-        let listener = Listener {
-            name: name.into(),
-            stat_prefix: bytes.into(),
-            filter_chains,
-            ..Default::default()
-        };
+        let listener =
+            message!(Listener { name: name.into(), stat_prefix: bytes.into(), filter_chains });
         config.listeners.insert(name.into(), Encoded::new(listener, uses));
     }
     for (name, bytes, used) in parse_specs(routes) {
         let routes = used.iter().copied().map(route_to).collect();
-        let virtual_hosts = vec![VirtualHost { name: bytes.into(), routes, ..Default::default() }];
+        let virtual_hosts = vec![message!(VirtualHost { name: bytes.into(), routes })];
         let uses = References::clusters(used.iter().map(|name| (*name).into()));
-        let route = RouteConfiguration { name: name.into(), virtual_hosts, ..Default::default() };
+        let route = message!(RouteConfiguration { name: name.into(), virtual_hosts });
         config.routes.insert(name.into(), Encoded::new(route, uses));
     }
     config
@@ -68,20 +64,20 @@ pub(super) fn config(clusters: &str, listeners: &str, routes: &str) -> Config {
 /// Builds a network filter that refers to a cluster or a `/route`.
 fn filter_to(target: &str) -> Filter {
     let config = if let Some(route) = target.strip_prefix('/') {
-        let rds = http::Rds { route_config_name: route.into(), ..Default::default() };
+        let rds = message!(http::Rds { route_config_name: route.into() });
         let route_specifier = Some(http::http_connection_manager::RouteSpecifier::Rds(rds));
-        pack_any(http::HttpConnectionManager { route_specifier, ..Default::default() })
+        pack_any(message!(http::HttpConnectionManager { route_specifier }))
     } else {
         let cluster_specifier = Some(tcp_proxy::ClusterSpecifier::Cluster(target.into()));
-        pack_any(TcpProxy { cluster_specifier, ..Default::default() })
+        pack_any(message!(TcpProxy { cluster_specifier }))
     };
-    Filter { config_type: Some(filter::ConfigType::TypedConfig(config)), ..Default::default() }
+    message!(Filter { config_type: Some(filter::ConfigType::TypedConfig(config)) })
 }
 
 fn route_to(cluster: &str) -> Route {
     let cluster_specifier = Some(route_action::ClusterSpecifier::Cluster(cluster.into()));
-    let action = RouteAction { cluster_specifier, ..Default::default() };
-    Route { action: Some(route::Action::Route(action)), ..Default::default() }
+    let action = message!(RouteAction { cluster_specifier });
+    message!(Route { action: Some(route::Action::Route(action)) })
 }
 
 fn parse_specs(text: &str) -> Vec<(&str, &str, Vec<&str>)> {
@@ -96,7 +92,7 @@ fn parse_specs(text: &str) -> Vec<(&str, &str, Vec<&str>)> {
 
 fn secrets(names: &[&str]) -> Resources {
     let secret = |name: &&str| {
-        let secret = Secret { name: (*name).into(), ..Default::default() };
+        let secret = message!(Secret { name: (*name).into() });
         (Arc::<str>::from(*name), Encoded::new(secret, References::default()))
     };
     names.iter().map(secret).collect()
@@ -107,24 +103,22 @@ fn at_version(local: u64) -> Versions {
 }
 
 fn subscribe(kind: ResourceType, names: &[&str]) -> DeltaDiscoveryRequest {
-    DeltaDiscoveryRequest {
+    message!(DeltaDiscoveryRequest {
         type_url: kind.url(),
-        resource_names_subscribe: names.iter().map(|name| (*name).to_owned()).collect(),
-        ..Default::default()
-    }
+        resource_names_subscribe: names.iter().map(|name| (*name).to_owned()).collect()
+    })
 }
 
 fn ack(response: &DeltaDiscoveryResponse) -> DeltaDiscoveryRequest {
-    DeltaDiscoveryRequest {
+    message!(DeltaDiscoveryRequest {
         type_url: response.type_url.clone(),
-        response_nonce: response.nonce.clone(),
-        ..Default::default()
-    }
+        response_nonce: response.nonce.clone()
+    })
 }
 
 fn nack(response: &DeltaDiscoveryResponse, message: &str) -> DeltaDiscoveryRequest {
-    let error = Status { message: message.to_owned(), ..Default::default() };
-    DeltaDiscoveryRequest { error_detail: Some(error), ..ack(response) }
+    let error = message!(Status { message: message.to_owned() });
+    message!(DeltaDiscoveryRequest { error_detail: Some(error), ..ack(response) })
 }
 
 /// Summarizes each response as `Cluster +a +b -c`.
@@ -398,7 +392,7 @@ fn load_at_egress(
     let mut config = Config::default();
     for name in names {
         let (mesh, _) = name.trim_start_matches("external|").split_once('-').unwrap();
-        let cluster = Cluster { name: name.clone(), ..Default::default() };
+        let cluster = message!(Cluster { name: name.clone() });
         let refs = References { mesh: Some(mesh.into()), ..References::default() };
         config.clusters.insert(name.as_str().into(), Encoded::new(cluster, refs));
     }
@@ -543,8 +537,7 @@ fn responses_are_bounded() {
     let mut config = Config::default();
     let long = "x".repeat(MAX_RESPONSE_BYTES / 3);
     for name in ["a", "b", "c", "d"] {
-        let cluster =
-            Cluster { name: name.into(), alt_stat_name: long.clone(), ..Default::default() };
+        let cluster = message!(Cluster { name: name.into(), alt_stat_name: long.clone() });
         config.clusters.insert(name.into(), Encoded::new(cluster, References::default()));
     }
     let mut session = Session::new();
@@ -562,10 +555,10 @@ fn resends_dependents_after_reconnect() {
         let versions = config.resources(kind).iter();
         let versions =
             versions.map(|(name, encoded)| (name.to_string(), encoded.version().to_owned()));
-        DeltaDiscoveryRequest {
+        message!(DeltaDiscoveryRequest {
             initial_resource_versions: versions.collect(),
             ..subscribe(kind, names)
-        }
+        })
     };
     let (before, after) = (config("a", "l>/r", "r>a"), config("a@2", "l@2>/r", "r>a"));
     let mut session = Session::new();
@@ -590,10 +583,10 @@ fn resumed_client_gets_updates_before_a_whole_configuration() {
     let resume = |kind: ResourceType, names: &[&str]| {
         let subscribed = if matches!(kind, Cds | Lds) { &[] } else { names };
         let versions = names.iter().map(|name| ((*name).to_owned(), "old".to_owned()));
-        DeltaDiscoveryRequest {
+        message!(DeltaDiscoveryRequest {
             initial_resource_versions: versions.collect(),
             ..subscribe(kind, subscribed)
-        }
+        })
     };
     let mut session = Session::new();
     assert!(session.request(resume(Cds, &["app", "other"])).is_empty());
@@ -644,7 +637,9 @@ fn listening(config: Config) -> Session {
     session.on_config(config, at_version(1));
     session.on_request(&subscribe(Cds, &[])).unwrap();
     let response_nonce = session.on_request(&subscribe(Lds, &[])).unwrap().remove(0).nonce;
-    session.on_request(&DeltaDiscoveryRequest { response_nonce, ..subscribe(Lds, &[]) }).unwrap();
+    session
+        .on_request(&message!(DeltaDiscoveryRequest { response_nonce, ..subscribe(Lds, &[]) }))
+        .unwrap();
     session
 }
 
@@ -653,9 +648,8 @@ fn with_health_checks(specs: &str) -> Config {
     let mut config = config("", "listener", "");
     for (mesh, content, servers) in parse_specs(specs) {
         let load_assignment =
-            Some(ClusterLoadAssignment { cluster_name: servers.concat(), ..Default::default() });
-        let cluster =
-            Cluster { alt_stat_name: content.into(), load_assignment, ..Default::default() };
+            Some(message!(ClusterLoadAssignment { cluster_name: servers.concat() }));
+        let cluster = message!(Cluster { alt_stat_name: content.into(), load_assignment });
         let refs =
             References { has_health_check: true, mesh: Some(mesh.into()), ..References::default() };
         config.clusters.insert(names::at_egress(mesh).into(), Encoded::new(cluster, refs));
@@ -717,8 +711,10 @@ fn constant_changes_of_early_names_do_not_starve_later_ones() {
     assert_eq!(upserted(&first), ["a"]);
 
     session.on_config(revision("2"), at_version(2));
-    let ack =
-        DeltaDiscoveryRequest { response_nonce: first[0].nonce.clone(), ..subscribe(Cds, &[]) };
+    let ack = message!(DeltaDiscoveryRequest {
+        response_nonce: first[0].nonce.clone(),
+        ..subscribe(Cds, &[])
+    });
     assert_eq!(upserted(&session.on_request(&ack).unwrap()), ["z"]);
 }
 
@@ -731,7 +727,9 @@ fn route_of_an_egress_does_not_overtake_its_new_servers() {
     let mut session = listening(revision("shop>old", "deny"));
     let response_nonce =
         session.on_request(&subscribe(Rds, &["external|shop|"])).unwrap().remove(0).nonce;
-    session.on_request(&DeltaDiscoveryRequest { response_nonce, ..subscribe(Rds, &[]) }).unwrap();
+    session
+        .on_request(&message!(DeltaDiscoveryRequest { response_nonce, ..subscribe(Rds, &[]) }))
+        .unwrap();
 
     assert_eq!(session.on_partial_egress_routes(&revision("shop>new", "allow")), []);
     assert_eq!(session.on_partial_egress_routes(&revision("shop>old", "allow")).len(), 1);
@@ -746,15 +744,17 @@ fn new_servers_of_an_egress_wait_for_its_permissions() {
     let responses = session.on_config(next, at_version(2));
     assert_eq!(upserted(&responses), ["listener"]);
 
-    let ack =
-        DeltaDiscoveryRequest { response_nonce: responses[0].nonce.clone(), ..subscribe(Lds, &[]) };
+    let ack = message!(DeltaDiscoveryRequest {
+        response_nonce: responses[0].nonce.clone(),
+        ..subscribe(Lds, &[])
+    });
     assert_eq!(upserted(&session.on_request(&ack).unwrap()), ["external|shop|"]);
 }
 
 #[test]
 fn new_servers_of_an_egress_wait_for_handshakes_with_earlier_permissions() {
     let revision = |servers: &str, access: Access| {
-        let listener = Listener { stat_prefix: format!("{access:?}"), ..Listener::default() };
+        let listener = message!(Listener { stat_prefix: format!("{access:?}") });
         let permissions = Authorization {
             mesh: "shop".into(),
             access: Arc::new(access),
@@ -803,15 +803,17 @@ fn new_servers_of_an_egress_wait_for_handshakes_with_earlier_permissions() {
 fn reconnecting_egress_drops_previous_servers_only_if_its_rules_change() {
     let name = names::at_egress("shop");
     let mut desired = config("", &format!("listener>{name}"), "");
-    let cluster = Cluster { name: name.clone(), ..Default::default() };
+    let cluster = message!(Cluster { name: name.clone() });
     let cluster = crate::envoy::finish_cluster(cluster, References::default());
     desired.clusters.insert(name.as_str().into(), cluster.clone());
     let listener = desired.listeners["listener"].version();
 
     let versions_sent = |previous_listener: &str| {
-        let resume = |kind, name: &str, version: &str| DeltaDiscoveryRequest {
-            initial_resource_versions: [(name.to_owned(), version.to_owned())].into(),
-            ..subscribe(kind, &[])
+        let resume = |kind, name: &str, version: &str| {
+            message!(DeltaDiscoveryRequest {
+                initial_resource_versions: [(name.to_owned(), version.to_owned())].into(),
+                ..subscribe(kind, &[])
+            })
         };
         let mut session = Session::new();
         session.on_config(desired.clone(), at_version(1));

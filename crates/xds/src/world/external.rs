@@ -410,6 +410,7 @@ impl MeshWorld {
             let key = PrivateKeyDer::from_pem_slice(&key.0).map_err(|_| {
                 LoadError::unusable("clientKey is not a private key in PEM", &[key_source])
             })?;
+            #[expect(deprecated, reason = "ring is the only TLS provider")]
             let provider = rustls::crypto::ring::default_provider();
             if CertifiedKey::from_der(certificates, key, &provider).is_err() {
                 let reason = "clientKey does not belong to clientCert, or is too weak";

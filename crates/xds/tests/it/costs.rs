@@ -7,7 +7,7 @@ use envoy_types::pb::envoy::config::listener::v3::Listener;
 use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 use envoy_types::pb::google::rpc::Status;
 use higuma_meter::{Limits, Steps};
-use higuma_model::{Account, Delta, Key, Kind, Loopback, Owner, QuotaScope, Quotas};
+use higuma_model::{Account, Delta, Key, Kind, Loopback, Owner, QuotaScope, Quotas, message};
 use higuma_xds::{
     Footprint, Impact, Proxy, ProxyConfig, Reduction, ResourceType, Session, Versions, World,
     ZoneIndex,
@@ -971,15 +971,14 @@ impl StrictSidecar {
         let config = configure([]).config;
         let mut session = Session::new();
         for kind in ResourceType::ALL {
-            let subscription = DeltaDiscoveryRequest {
+            let subscription = message!(DeltaDiscoveryRequest {
                 type_url: kind.url(),
                 resource_names_subscribe: config
                     .resources(kind)
                     .keys()
                     .map(ToString::to_string)
-                    .collect(),
-                ..Default::default()
-            };
+                    .collect()
+            });
             session.on_request(&subscription).unwrap();
         }
         Self { proxy: web(), session, clusters: Vec::new() }
@@ -1009,13 +1008,12 @@ impl StrictSidecar {
                     }
                 }
 
-                let error = Status { message: "invalid cluster".to_owned(), ..Status::default() };
-                let answer = DeltaDiscoveryRequest {
+                let error = message!(Status { message: "invalid cluster".to_owned() });
+                let answer = message!(DeltaDiscoveryRequest {
                     type_url: response.type_url,
                     response_nonce: response.nonce,
-                    error_detail: is_rejected.then_some(error),
-                    ..Default::default()
-                };
+                    error_detail: is_rejected.then_some(error)
+                });
                 responses.extend(self.session.on_request(&answer).unwrap());
             }
 
@@ -1218,11 +1216,10 @@ fn producer_cannot_accumulate_filter_chains() {
 
         let mut session = Session::new();
         session.on_config(config, Versions::default());
-        let request = DeltaDiscoveryRequest {
+        let request = message!(DeltaDiscoveryRequest {
             type_url: ResourceType::Listener.url(),
-            initial_resource_versions: versions.clone(),
-            ..Default::default()
-        };
+            initial_resource_versions: versions.clone()
+        });
         let sent = session.on_request(&request).unwrap().remove(0).resources.remove(0);
         assert_eq!(session.take_drained_outbounds(), versions.len());
 

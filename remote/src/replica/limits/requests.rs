@@ -11,7 +11,7 @@ use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 use envoy_types::pb::google::protobuf::value::Kind;
 use envoy_types::pb::google::protobuf::{Struct, Value};
 use envoy_types::pb::google::rpc;
-use higuma_model::{Document, Key, MAX_RESOURCE_BYTES};
+use higuma_model::{Document, Key, MAX_RESOURCE_BYTES, message};
 use higuma_serve::axum::body::{Body, Bytes};
 use higuma_serve::axum::http::request::Parts;
 use higuma_serve::{Permit, RequestGuard, run_blocking};
@@ -351,22 +351,19 @@ fn decode(bytes: Bytes) -> Result<DeltaDiscoveryRequest, Status> {
     check_size("the node", wire.node.as_ref().map_or(0, Bytes::len), MAX_NODE_BYTES)?;
     let node = wire.node.map(WireNode::decode).transpose().map_err(malformed)?.map(|node| {
         let fields = node.metadata.fields.into_iter();
-        let fields =
-            fields.map(|(key, value)| (key, Value { kind: value.text.map(Kind::StringValue) }));
-        Node { metadata: Some(Struct { fields: fields.collect() }), ..Node::default() }
+        let fields = fields
+            .map(|(key, value)| (key, message!(Value { kind: value.text.map(Kind::StringValue) })));
+        message!(Node { metadata: Some(message!(Struct { fields: fields.collect() })) })
     });
-    Ok(DeltaDiscoveryRequest {
+    Ok(message!(DeltaDiscoveryRequest {
         node,
         type_url: wire.type_url,
         resource_names_subscribe: wire.subscribe,
         resource_names_unsubscribe: wire.unsubscribe,
         initial_resource_versions: wire.versions,
         response_nonce: wire.nonce,
-        error_detail: wire
-            .error
-            .map(|WireStatus { message }| rpc::Status { message, ..rpc::Status::default() }),
-        ..DeltaDiscoveryRequest::default()
-    })
+        error_detail: wire.error.map(|WireStatus { message }| message!(rpc::Status { message }))
+    }))
 }
 
 #[cfg(test)]
@@ -385,18 +382,17 @@ mod tests {
 
     #[test]
     fn decodes_all_used_fields() {
-        let value = Value { kind: Some(Kind::StringValue("v".into())) };
-        let metadata = Some(Struct { fields: [("k".into(), value)].into() });
-        let request = DeltaDiscoveryRequest {
-            node: Some(Node { metadata, ..Node::default() }),
+        let value = message!(Value { kind: Some(Kind::StringValue("v".into())) });
+        let metadata = Some(message!(Struct { fields: [("k".into(), value)].into() }));
+        let request = message!(DeltaDiscoveryRequest {
+            node: Some(message!(Node { metadata })),
             type_url: "type".into(),
             resource_names_subscribe: vec!["a".into()],
             resource_names_unsubscribe: vec!["b".into()],
             initial_resource_versions: [("c".into(), "1".into())].into(),
             response_nonce: "nonce".into(),
-            error_detail: Some(rpc::Status { message: "no".into(), ..rpc::Status::default() }),
-            ..DeltaDiscoveryRequest::default()
-        };
+            error_detail: Some(message!(rpc::Status { message: "no".into() }))
+        });
         assert_eq!(decode(request.encode_to_vec().into()).unwrap(), request);
     }
 }

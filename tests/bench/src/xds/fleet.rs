@@ -12,6 +12,7 @@ use higuma_api::query::{
     Reply, TRAFFIC_NONCE, encode,
 };
 use higuma_lab::{Lab, eventually, port};
+use higuma_model::message;
 use higuma_testkit::{
     AdsClient, AdsStream, DeltaDiscoveryRequest as Request, DeltaDiscoveryResponse as Response,
     XdsType,
@@ -252,12 +253,7 @@ impl Fleet {
 
 fn agent_message(nonce: &str, payload: String) -> Request {
     let (type_url, response_nonce) = (AGENT_TYPE_URL.to_owned(), nonce.to_owned());
-    Request {
-        type_url,
-        response_nonce,
-        resource_names_subscribe: vec![payload],
-        ..Request::default()
-    }
+    message!(Request { type_url, response_nonce, resource_names_subscribe: vec![payload] })
 }
 
 /// Answers a probe as the agent of a healthy application would.

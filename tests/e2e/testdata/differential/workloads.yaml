@@ -746,7 +746,7 @@
   difference:
     description: Under strict mTLS, a port that no inbound or Service declares is closed.
     output: failed
-    remedy: Declare the port, and call its service.
+    remedy: Declare the port as a service of its own, and call that.
     remedied: http raw.$DOMAIN:8081
 
 - name: caller-without-proxy

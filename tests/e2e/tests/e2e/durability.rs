@@ -91,8 +91,8 @@ fn spawn(command: &mut Command) -> Result<(Child, Stdout)> {
 }
 
 fn log_writer(log: &Path, seed: u32) -> Result<Command> {
-    let path = std::env::current_exe()?.with_file_name("../examples/log_writer");
-    ensure!(path.exists(), "the log_writer example is missing: run `make build`");
+    let path = build_artifact("examples/log_writer");
+    let path = path.context("the log_writer example is missing: run `make build`")?;
     let mut command = Command::new(path);
     command.arg(log).arg(seed.to_string());
     Ok(command)

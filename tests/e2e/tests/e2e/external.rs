@@ -31,7 +31,7 @@ async fn respond(request: hyper::Request<Incoming>) -> Result<hyper::Response<Fu
 
 impl Server {
     async fn start(ca: &Authority) -> Result<Self> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(higuma_serve::crypto_provider());
         let mut roots = rustls::RootCertStore::empty();
         roots.add(ca.0.der().clone())?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());

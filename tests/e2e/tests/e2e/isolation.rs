@@ -1175,7 +1175,7 @@ async fn sidecar_accepts_no_more_connections_than_its_flag_allows() -> Result<()
 
 /// Returns a ClientHello with an SNI that a TLS library would reject.
 fn client_hello(sni: &str) -> Result<Vec<u8>> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(higuma_serve::crypto_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?;
     let config =

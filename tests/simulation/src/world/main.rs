@@ -98,7 +98,6 @@ fn main() -> ExitCode {
     thread.join().unwrap_or(ExitCode::FAILURE)
 }
 
-#[expect(clippy::print_stdout, reason = "command output")]
 fn run(args: &Args, dir: &Path) -> ExitCode {
     let _clocks = mad_turmoil::time::SimClocksGuard::init();
     let shared = Rc::new(RefCell::new(SimState::new(dir.to_owned(), args.trace)));

@@ -10,6 +10,7 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 };
 use envoy_types::pb::google::protobuf::{Struct, Value, value::Kind};
 use envoy_types::pb::google::rpc::Status;
+use higuma_model::message;
 
 use super::references::references;
 use XdsType::{Cluster, Endpoints, Filter, Listener, Route, Secret};
@@ -58,7 +59,7 @@ impl XdsType {
     }
 
     fn request(self) -> Request {
-        Request { type_url: [URL_PREFIX, self.message_name()].concat(), ..Request::default() }
+        message!(Request { type_url: [URL_PREFIX, self.message_name()].concat() })
     }
 }
 
@@ -100,10 +101,10 @@ pub struct AdsClient {
 impl AdsClient {
     /// Creates a client with the given node metadata and no resources.
     pub fn new(metadata: &[(&str, String)]) -> Self {
-        let value = |text: &str| Value { kind: Some(Kind::StringValue(text.to_owned())) };
+        let value = |text: &str| message!(Value { kind: Some(Kind::StringValue(text.to_owned())) });
         let fields = metadata.iter().map(|(key, text)| ((*key).to_owned(), value(text)));
-        let metadata = Some(Struct { fields: fields.collect() });
-        Self { node: Node { id: "fake".into(), metadata, ..Node::default() }, ..Self::default() }
+        let metadata = Some(message!(Struct { fields: fields.collect() }));
+        Self { node: message!(Node { id: "fake".into(), metadata }), ..Self::default() }
     }
 
     /// Returns the accepted resources of a type by name.
@@ -137,12 +138,12 @@ impl AdsClient {
                 _ => state.referenced.keys().map(ToString::to_string).collect(),
             };
             let versions = state.resources.iter().map(|(n, r)| (n.clone(), r.version.clone()));
-            requests.push(Request {
+            requests.push(message!(Request {
                 node: node.take(),
                 resource_names_subscribe: names,
                 initial_resource_versions: versions.collect(),
                 ..kind.request()
-            });
+            }));
         }
         requests
     }
@@ -174,7 +175,8 @@ impl AdsClient {
             }
         }
         obsolete.into_iter().for_each(|resource| self.release(resource));
-        Ok(self.reply(Request { response_nonce: response.nonce.clone(), ..kind.request() }))
+        Ok(self
+            .reply(message!(Request { response_nonce: response.nonce.clone(), ..kind.request() })))
     }
 
     /// NACKs a response with `message` and keeps the previous configuration.
@@ -187,9 +189,9 @@ impl AdsClient {
             let is_new = self.state(kind).rejected.insert((name.clone(), version.clone()));
             ensure!(is_new, "rejected {kind:?} {name} was resent");
         }
-        let error_detail = Some(Status { message, ..Status::default() });
+        let error_detail = Some(message!(Status { message }));
         let response_nonce = response.nonce.clone();
-        Ok(self.reply(Request { response_nonce, error_detail, ..kind.request() }))
+        Ok(self.reply(message!(Request { response_nonce, error_detail, ..kind.request() })))
     }
 
     /// Combines an ACK or NACK with the pending subscription changes.
@@ -198,11 +200,12 @@ impl AdsClient {
         for (kind, state) in XdsType::ALL.into_iter().zip(&mut self.types) {
             if !state.subscribe.is_empty() {
                 let resource_names_subscribe = std::mem::take(&mut state.subscribe);
-                requests.push(Request { resource_names_subscribe, ..kind.request() });
+                requests.push(message!(Request { resource_names_subscribe, ..kind.request() }));
             }
             if !state.unsubscribe.is_empty() {
                 let resource_names_unsubscribe = std::mem::take(&mut state.unsubscribe);
-                unsubscribes.push(Request { resource_names_unsubscribe, ..kind.request() });
+                unsubscribes
+                    .push(message!(Request { resource_names_unsubscribe, ..kind.request() }));
             }
         }
         self.responses += 1;

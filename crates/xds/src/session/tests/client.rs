@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use higuma_model::message;
 use higuma_testkit::{AdsClient, XdsType};
 
 use super::*;
@@ -89,15 +90,16 @@ impl Client {
 #[test]
 fn fake_envoy_detects_unsafe_updates() {
     let config = config("a", "l>a m>/r", "r>a");
-    let upsert = |kind: ResourceType, name: &str| DeltaDiscoveryResponse {
-        type_url: kind.url(),
-        resources: vec![resource(name, &config.resources(kind)[name])],
-        ..Default::default()
+    let upsert = |kind: ResourceType, name: &str| {
+        message!(DeltaDiscoveryResponse {
+            type_url: kind.url(),
+            resources: vec![resource(name, &config.resources(kind)[name])]
+        })
     };
     let [cluster, endpoints, tcp, http, route] =
         &[(Cds, "a"), (Eds, "a"), (Lds, "l"), (Lds, "m"), (Rds, "r")].map(|(k, n)| upsert(k, n));
     let (type_url, removed_resources) = (Cds.url(), vec!["a".to_owned()]);
-    let removal = DeltaDiscoveryResponse { type_url, removed_resources, ..Default::default() };
+    let removal = message!(DeltaDiscoveryResponse { type_url, removed_resources });
     for (responses, expected) in [
         (vec![tcp], "Listener l refers to missing cluster a"),
         (vec![cluster, http, route], "Route r refers to cluster a, which is not warm"),

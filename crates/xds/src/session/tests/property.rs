@@ -3,6 +3,7 @@
 use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use envoy_types::pb::envoy::config::endpoint::v3::cluster_load_assignment::Policy;
 use envoy_types::pb::google::protobuf::UInt32Value;
+use higuma_model::message;
 use proptest::prelude::*;
 
 use super::client::Client;
@@ -70,15 +71,10 @@ fn events(bad: bool) -> impl Strategy<Value = Vec<Event>> {
 }
 
 fn endpoints(cluster: &str, factor: u32) -> std::sync::Arc<Encoded> {
-    let policy = Policy {
-        overprovisioning_factor: Some(UInt32Value { value: factor }),
-        ..Default::default()
-    };
-    let assignment = ClusterLoadAssignment {
-        cluster_name: cluster.to_owned(),
-        policy: Some(policy),
-        ..Default::default()
-    };
+    let policy =
+        message!(Policy { overprovisioning_factor: Some(message!(UInt32Value { value: factor })) });
+    let assignment =
+        message!(ClusterLoadAssignment { cluster_name: cluster.to_owned(), policy: Some(policy) });
     Encoded::new(assignment, References::default())
 }
 

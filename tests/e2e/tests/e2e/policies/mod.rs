@@ -92,7 +92,6 @@ impl Report {
         Ok(())
     }
 
-    #[expect(clippy::print_stdout, reason = "test progress")]
     async fn run<T>(&mut self, name: &str, test: impl Future<Output = Result<T>>) -> Option<T> {
         if !self.filter.split('|').any(|part| name.contains(part)) {
             return None;
