@@ -31,7 +31,7 @@ pub(crate) fn subscription(direction: &Direction, type_url: &str) -> Request {
     message!(Request {
         node: node(direction),
         type_url: type_url.to_owned(),
-        resource_names_subscribe: vec![WILDCARD.to_owned()]
+        resource_names_subscribe: vec![WILDCARD.to_owned()],
     })
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn ack(direction: &Direction, type_url: &str, nonce: &str) -> Request
     message!(Request {
         node: node(direction),
         type_url: type_url.to_owned(),
-        response_nonce: nonce.to_owned()
+        response_nonce: nonce.to_owned(),
     })
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn response(direction: &Direction, type_url: &str, nonce: String) -> 
     message!(Response {
         type_url: type_url.to_owned(),
         nonce,
-        control_plane: Some(message!(ControlPlane { identifier }))
+        control_plane: Some(message!(ControlPlane { identifier })),
     })
 }
 
@@ -89,8 +89,8 @@ pub(crate) fn commit_response(direction: &Direction, commit: &Commit, nonce: Str
         version: commit.version.to_string(),
         resource: Some(message!(Any {
             type_url: COMMIT.to_owned(),
-            value: commit.encode_to_vec()
-        }))
+            value: commit.encode_to_vec(),
+        })),
     });
     message!(Response { resources: vec![resource], ..response(direction, Commit::TYPE, nonce) })
 }

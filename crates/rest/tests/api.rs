@@ -145,7 +145,7 @@ impl Server {
     ) -> TestResponse {
         let mut request = Request::builder().method(method).uri(path);
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value.as_bytes());
         }
         self.send(request.body(Body::from(body.to_owned())).unwrap()).await
     }

@@ -118,9 +118,10 @@ async fn sidecar_and_ingress_are_starting_until_they_have_their_listeners() {
         "advertisedAddress": "10.1.0.9", "advertisedPort": 10001});
     let ingress = json!({"type": "ZoneIngress", "name": "ingress-1", "networking": networking});
 
-    for (document, path) in
-        [(web(), "/meshes/default/dataplanes/web-1"), (ingress, "/zoneingresses/ingress-1")]
-    {
+    for (document, path) in [
+        (web(), "/meshes/default/dataplanes/web-1/_overview"),
+        (ingress, "/zoneingresses/ingress-1"),
+    ] {
         let mut client = AdsClient::new(&[
             ("dataplane.resource", document.to_string()),
             ("higuma.instance", "a".to_owned()),

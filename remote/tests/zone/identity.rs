@@ -77,10 +77,10 @@ impl Client {
         });
         let first = message!(DeltaDiscoveryRequest {
             node: Some(message!(Node {
-                metadata: Some(message!(Struct { fields: fields.into() }))
+                metadata: Some(message!(Struct { fields: fields.into() })),
             })),
             type_url: higuma_xds::ResourceType::Secret.url(),
-            resource_names_subscribe: vec!["identity_cert:secret:default".to_owned()]
+            resource_names_subscribe: vec!["identity_cert:secret:default".to_owned()],
         });
         let (requests, later) = mpsc::unbounded();
         let mut request = tonic::Request::new(stream::iter([first]).chain(later));

@@ -56,7 +56,7 @@ fn first_request(document: &Value, padding: [usize; 2]) -> DeltaDiscoveryRequest
     message!(DeltaDiscoveryRequest {
         node: Some(message!(Node { metadata: Some(message!(Struct { fields: fields.into() })) })),
         type_url: "type.googleapis.com/envoy.config.cluster.v3.Cluster".to_owned(),
-        resource_names_subscribe: vec!["*".to_owned(), "x".repeat(padding[1])]
+        resource_names_subscribe: vec!["*".to_owned(), "x".repeat(padding[1])],
     })
 }
 

@@ -65,7 +65,7 @@ async fn main() -> Result<()> {
     let dir = dir.canonicalize().with_context(|| format!("invalid --dir {}", dir.display()))?;
     // Both calls fail only if repeated.
     let _ = tempfile::env::override_temp_dir(&dir);
-    higuma_serve::install_crypto_provider();
+    higuma_testkit::install_crypto_provider();
     let mut report = report::Report::new()?;
     let name = match benchmark {
         Benchmark::Store(args) => store::run(&args, &mut report).await.map(|()| "store"),

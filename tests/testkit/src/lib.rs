@@ -14,4 +14,6 @@ pub use envoy::{AdsClient, AdsStream, AppliedResource, FakeEnvoy, Resources, Xds
 pub use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
+pub use higuma_model::message;
+pub use higuma_serve::{client_config_builder, crypto_provider, install_crypto_provider};
 pub use wait::{poll_until, wait_for};

@@ -131,7 +131,7 @@ async fn global_survives_malformed_input() {
     socket.write_all(&noise(100_000)).await.ok();
     let large = message!(Response {
         type_url: "Dataplane".to_owned(),
-        removed_resources: vec!["x".repeat(500_000)]
+        removed_resources: vec!["x".repeat(500_000)],
     });
     let unknown = message!(Response { type_url: "Nothing".to_owned() });
     let incomplete = Commit { entries: 7, ..Commit::default() };
@@ -247,7 +247,7 @@ async fn zone_survives_malformed_input() {
         message!(Response {
             type_url: entry.to_owned(),
             removed_resources: vec![name.to_owned()],
-            nonce: "1".to_owned()
+            nonce: "1".to_owned(),
         })
     };
     let broken = message!(Response { type_url: Commit::TYPE.to_owned() });

@@ -6,7 +6,7 @@ use super::*;
 
 #[tokio::test]
 async fn zone_verifies_global_certificate() {
-    higuma_serve::install_crypto_provider();
+    higuma_testkit::install_crypto_provider();
     let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let (cert, key) = (issued.cert.pem(), issued.signing_key.serialize_pem());
     let (global, _) = Store::new(global().latest());
@@ -48,7 +48,7 @@ async fn zone_verifies_global_certificate() {
 fn client_tls(ca: &rustls::pki_types::CertificateDer<'static>) -> Arc<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(ca.clone()).unwrap();
-    let config = higuma_serve::client_config_builder().with_root_certificates(roots);
+    let config = higuma_testkit::client_config_builder().with_root_certificates(roots);
     let mut config = config.with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
     Arc::new(config)

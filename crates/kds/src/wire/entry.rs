@@ -86,9 +86,9 @@ fn entry(
         version: resource.version.to_string(),
         resource: Some(message!(Any {
             type_url: KUMA_RESOURCE.to_owned(),
-            value: kuma.encode_to_vec()
+            value: kuma.encode_to_vec(),
         })),
-        metadata: Some(metadata(resource))
+        metadata: Some(metadata(resource)),
     }))
 }
 

@@ -140,10 +140,10 @@ fn open_telemetry(
         common_config: grpc_service(collector).map(|service| message!(CommonGrpcAccessLogConfig {
             log_name: "MeshAccessLog".to_owned(),
             grpc_service: Some(service),
-            transport_api_version: core::ApiVersion::V3.into()
+            transport_api_version: core::ApiVersion::V3.into(),
         })),
         body: Some(any_value(body)),
-        attributes: Some(key_values(attributes))
+        attributes: Some(key_values(attributes)),
     }))
 }
 
@@ -153,7 +153,7 @@ fn any_value(value: &LogValue) -> otel::AnyValue {
         LogValue::Text(text) => Value::StringValue(text.clone()),
         LogValue::Map(entries) => Value::KvlistValue(key_values(entries)),
         LogValue::List(values) => Value::ArrayValue(message!(otel::ArrayValue {
-            values: values.iter().map(any_value).collect()
+            values: values.iter().map(any_value).collect(),
         })),
     };
     message!(otel::AnyValue { value: Some(value) })

@@ -71,12 +71,12 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
             plan.stat_name.clone()
         },
         metadata: plan.mesh.as_ref().map(|mesh| message!(core::Metadata {
-            filter_metadata: [(format!("{CLUSTER_MESH_PREFIX}{mesh}"), Struct::default())].into()
+            filter_metadata: [(format!("{CLUSTER_MESH_PREFIX}{mesh}"), Struct::default())].into(),
         })),
         connect_timeout: duration(plan.connect_timeout),
         per_connection_buffer_limit_bytes: buffer_limit(plan).and_then(uint32),
         upstream_connection_options: Some(message!(pb::UpstreamConnectionOptions {
-            tcp_keepalive: Some(keepalive(plan).encode())
+            tcp_keepalive: Some(keepalive(plan).encode()),
         })),
         typed_extension_protocol_options: plan
             .http
@@ -85,7 +85,7 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
             .collect(),
         connection_pool_per_downstream_connection: plan.http.is_some_and(|pool| pool.is_per_client),
         transport_socket: plan.tls.as_ref().map(tls::upstream),
-        upstream_bind_config: bind_config(plan)
+        upstream_bind_config: bind_config(plan),
     });
     if plan.includes_unmeshed && plan.tls.is_some() {
         cluster.transport_socket_matches.push(message!(pb::cluster::TransportSocketMatch {
@@ -113,7 +113,7 @@ fn bind_config(plan: &ClusterPlan) -> Option<core::BindConfig> {
     let source_address = plan.source.map(|ip| {
         message!(core::SocketAddress {
             address: ip.to_string(),
-            port_specifier: Some(core::socket_address::PortSpecifier::PortValue(0))
+            port_specifier: Some(core::socket_address::PortSpecifier::PortValue(0)),
         })
     });
     let mut config = message!(core::BindConfig { source_address });
@@ -124,7 +124,7 @@ fn bind_config(plan: &ClusterPlan) -> Option<core::BindConfig> {
         config.socket_options.push(message!(core::SocketOption {
             level: IPPROTO_TCP,
             name: TCP_NODELAY,
-            value: Some(core::socket_option::Value::IntValue(1))
+            value: Some(core::socket_option::Value::IntValue(1)),
         }));
     }
     (config != core::BindConfig::default()).then_some(config)
@@ -213,12 +213,12 @@ fn load_assignment(
     let endpoints = hosts.chunk_by(|a, b| a.0 == b.0).map(|level| {
         message!(eds::LocalityLbEndpoints {
             priority: level[0].0,
-            lb_endpoints: level.iter().map(|(_, host)| host.clone()).collect()
+            lb_endpoints: level.iter().map(|(_, host)| host.clone()).collect(),
         })
     });
     message!(eds::ClusterLoadAssignment {
         cluster_name: cluster.to_owned(),
-        endpoints: endpoints.collect()
+        endpoints: endpoints.collect(),
     })
 }
 
@@ -230,7 +230,7 @@ fn dns_cluster_type(plan: &ClusterPlan) -> pb::cluster::ClusterDiscoveryType {
     });
     let config = message!(DnsCluster {
         dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
-        dns_failure_refresh_rate: plan.mesh.is_none().then_some(retries)
+        dns_failure_refresh_rate: plan.mesh.is_none().then_some(retries),
     });
     pb::cluster::ClusterDiscoveryType::ClusterType(message!(pb::cluster::CustomClusterType {
         name: DNS_CLUSTER_TYPE.to_owned(),
@@ -285,7 +285,7 @@ fn set_balancer(cluster: &mut pb::Cluster, balancer: LoadBalancer) {
             });
             let config = message!(LeastRequestLbConfig {
                 choice_count: uint32(choices),
-                active_request_bias
+                active_request_bias,
             });
             (LbPolicy::LeastRequest, Some(LbConfig::LeastRequestLbConfig(config)))
         }
@@ -408,7 +408,7 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
             super::http::use_https_scheme()
         } else {
             Vec::new()
-        }
+        },
     });
     ("envoy.extensions.upstreams.http.v3.HttpProtocolOptions".to_owned(), pack(options))
 }
@@ -417,7 +417,7 @@ fn lb_endpoint(host: &str, port: u16) -> eds::LbEndpoint {
     higuma_meter::checkpoint();
     let host = message!(eds::Endpoint { address: Some(address(host, port)) });
     message!(eds::LbEndpoint {
-        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host))
+        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host)),
     })
 }
 
@@ -439,7 +439,7 @@ fn server_endpoint(server: &Server) -> eds::LbEndpoint {
     let host =
         message!(eds::Endpoint { address: Some(address(resolved_name, server.port)), hostname });
     message!(eds::LbEndpoint {
-        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host))
+        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host)),
     })
 }
 
@@ -449,7 +449,7 @@ fn weighted_endpoint(endpoint: &Endpoint, labels: Option<&Vec<String>>) -> eds::
     let metadata = labels.map(|labels| {
         let values = labels.iter().cloned().map(text_value).collect();
         host_metadata(message!(Value {
-            kind: Some(value::Kind::ListValue(message!(ListValue { values })))
+            kind: Some(value::Kind::ListValue(message!(ListValue { values }))),
         }))
     });
     message!(eds::LbEndpoint {
@@ -483,7 +483,7 @@ pub(super) fn endpoints(plan: &Endpoints) -> Arc<Encoded> {
         message!(eds::LocalityLbEndpoints {
             locality: Some(message!(core::Locality { zone: zone.to_string() })),
             lb_endpoints: endpoints.iter().map(encode).collect(),
-            priority: *priority
+            priority: *priority,
         })
     };
     let assignment = message!(eds::ClusterLoadAssignment {
@@ -493,7 +493,7 @@ pub(super) fn endpoints(plan: &Endpoints) -> Arc<Encoded> {
             eds::cluster_load_assignment::Policy {
                 overprovisioning_factor: uint32(100_000_000 / threshold.max(1))
             }
-        ))
+        )),
     });
     Encoded::new(assignment, References::default())
 }

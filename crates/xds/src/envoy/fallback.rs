@@ -45,12 +45,12 @@ pub(super) fn add(listener: &mut Listener, plan: &ListenerPlan) {
     let port = message!(FilterStateValue {
         key: Some(Key::ObjectKey(ACCEPTING_PORT.to_owned())),
         factory_key: "envoy.string".to_owned(),
-        value: Some(Value::FormatString(text_format("%DOWNSTREAM_DIRECT_LOCAL_PORT%".to_owned())))
+        value: Some(Value::FormatString(text_format("%DOWNSTREAM_DIRECT_LOCAL_PORT%".to_owned()))),
     });
     listener.listener_filters.push(message!(ListenerFilter {
         name: "envoy.filters.listener.set_filter_state".to_owned(),
         config_type: Some(ConfigType::TypedConfig(pack(message!(Config {
-            on_accept: vec![port]
+            on_accept: vec![port],
         })))),
         filter_disabled: None,
     }));

@@ -47,11 +47,11 @@ pub(super) fn in_listener(plan: &FilterPlan, ecds: bool, refs: &mut References) 
     let source = message!(ExtensionConfigSource {
         // The listener keeps warming until the configuration arrives.
         config_source: Some(message!(ConfigSource { initial_fetch_timeout: seconds(0), ..ads() })),
-        type_urls: vec![config.type_url]
+        type_urls: vec![config.type_url],
     });
     message!(Filter {
         name: plan.name.to_string(),
-        config_type: Some(ConfigType::ConfigDiscovery(source))
+        config_type: Some(ConfigType::ConfigDiscovery(source)),
     })
 }
 
@@ -68,7 +68,7 @@ pub(super) fn separate_clients() -> Filter {
         key: Some(Key::ObjectKey("higuma.client".to_owned())),
         factory_key: "envoy.hashable_string".to_owned(),
         value: Some(Value::FormatString(text_format("%CONNECTION_ID%".to_owned()))),
-        shared_with_upstream: SharedWithUpstream::Once.into()
+        shared_with_upstream: SharedWithUpstream::Once.into(),
     });
     let config = message!(SetFilterState { on_new_connection: vec![pool_key] });
     inline("envoy.filters.network.set_filter_state", pack(config))
@@ -140,6 +140,6 @@ pub(super) fn proxy(
         stat_prefix: names::stat(stat_prefix),
         idle_timeout: limit(idle),
         max_connect_attempts: uint32(connect_attempts),
-        cluster_specifier: Some(specifier)
+        cluster_specifier: Some(specifier),
     })
 }

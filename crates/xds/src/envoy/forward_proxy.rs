@@ -37,7 +37,7 @@ fn dns_cache() -> DnsCacheConfig {
         dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
         dns_refresh_rate: seconds(RETRY_SECS),
         host_ttl: seconds(UNUSED_SECS),
-        max_hosts: uint32(MAX_DESTINATIONS)
+        max_hosts: uint32(MAX_DESTINATIONS),
     })
 }
 
@@ -55,7 +55,7 @@ pub(super) fn filters(host: &str) -> [Filter; 2] {
     let state = |key: &str, format: &str| {
         message!(FilterStateValue {
             key: Some(Key::ObjectKey(key.to_owned())),
-            value: Some(Value::FormatString(text_format(format.to_owned())))
+            value: Some(Value::FormatString(text_format(format.to_owned()))),
         })
     };
     let on_new_connection = vec![
@@ -66,7 +66,7 @@ pub(super) fn filters(host: &str) -> [Filter; 2] {
 
     let lookup = message!(FilterConfig {
         dns_cache_config: Some(dns_cache()),
-        port_specifier: Some(PortSpecifier::PortValue(DEFAULT_PORT))
+        port_specifier: Some(PortSpecifier::PortValue(DEFAULT_PORT)),
     });
     [
         filter::inline("envoy.filters.network.set_filter_state", pack(destination)),

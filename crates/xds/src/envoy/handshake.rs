@@ -51,7 +51,7 @@ fn client_uris() -> FilterStateValue {
     message!(FilterStateValue {
         key: Some(Key::ObjectKey(URIS.to_owned())),
         factory_key: "envoy.string".to_owned(),
-        value: Some(Value::FormatString(text_format(",%DOWNSTREAM_PEER_URI_SAN%,".to_owned())))
+        value: Some(Value::FormatString(text_format(",%DOWNSTREAM_PEER_URI_SAN%,".to_owned()))),
     })
 }
 
@@ -69,7 +69,7 @@ fn no_cluster_unless(is_allowed: &str) -> FilterStateValue {
     message!(FilterStateValue {
         key: Some(Key::ObjectKey("envoy.tcp_proxy.cluster".to_owned())),
         value: Some(Value::FormatString(cluster)),
-        skip_if_empty: true
+        skip_if_empty: true,
     })
 }
 

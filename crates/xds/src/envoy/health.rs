@@ -111,7 +111,7 @@ fn circuit_breakers(limits: ConnectionLimits) -> pb::CircuitBreakers {
         max_requests: at_most(limits.requests),
         max_retries: at_most(limits.retries),
         max_connection_pools: limits.pools.and_then(uint32),
-        track_remaining: limits != ConnectionLimits::default()
+        track_remaining: limits != ConnectionLimits::default(),
     });
     message!(pb::CircuitBreakers { thresholds: vec![thresholds] })
 }
@@ -122,7 +122,7 @@ fn panic(Panic { threshold, fails }: Panic) -> pb::cluster::CommonLbConfig {
     message!(pb::cluster::CommonLbConfig {
         healthy_panic_threshold: percent(threshold),
         locality_config_specifier: fails
-            .then_some(LocalityConfigSpecifier::ZoneAwareLbConfig(config))
+            .then_some(LocalityConfigSpecifier::ZoneAwareLbConfig(config)),
     })
 }
 
@@ -151,7 +151,7 @@ fn outlier_detection(plan: &OutlierDetection) -> pb::OutlierDetection {
         failure_percentage_request_volume: failures.and_then(|it| uint32(it.min_requests)),
         failure_percentage_threshold: failures.and_then(|it| uint32(it.threshold)),
         enforcing_failure_percentage: failures.and_then(|_| uint32(100)),
-        enforcing_failure_percentage_local_origin: failures.and_then(|_| uint32(100))
+        enforcing_failure_percentage_local_origin: failures.and_then(|_| uint32(100)),
     })
 }
 
@@ -186,7 +186,7 @@ fn health_check(plan: &HealthCheck, cluster: &ClusterPlan) -> core::HealthCheck 
         reuse_connection: boolean(plan.reuses_connection),
         event_logger: logger.into_iter().collect(),
         always_log_health_check_failures: plan.logs_all_failures,
-        health_checker: Some(checker)
+        health_checker: Some(checker),
     })
 }
 
@@ -211,13 +211,13 @@ fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
                 path: path.clone(),
                 request_headers_to_add: headers(updates),
                 expected_statuses: statuses.iter().copied().map(status_range).collect(),
-                codec_client_type: codec.into()
+                codec_client_type: codec.into(),
             }))
         }
         HealthProbe::Tcp { send, receive } => {
             HealthChecker::TcpHealthCheck(message!(check::TcpHealthCheck {
                 send: payload(send),
-                receive: receive.iter().filter_map(|bytes| payload(bytes)).collect()
+                receive: receive.iter().filter_map(|bytes| payload(bytes)).collect(),
             }))
         }
         HealthProbe::Grpc { service, authority } => {
@@ -244,7 +244,7 @@ fn grpc_check(service: &str, authority: String, codec: CodecClientType) -> check
         ],
         send: payload(&request),
         receive: payload(&response).into_iter().collect(),
-        codec_client_type: codec.into()
+        codec_client_type: codec.into(),
     })
 }
 

@@ -133,7 +133,7 @@ fn limit_to_monitoring(manager: &mut hcm::HttpConnectionManager) {
     manager.http2_protocol_options = Some(message!(Http2ProtocolOptions {
         max_concurrent_streams: uint32(MONITORING_STREAMS),
         initial_stream_window_size: uint32(MIN_WINDOW_BYTES),
-        initial_connection_window_size: uint32(MIN_WINDOW_BYTES)
+        initial_connection_window_size: uint32(MIN_WINDOW_BYTES),
     }));
 }
 
@@ -171,7 +171,7 @@ pub(super) fn fixed(routes: RouteConfiguration, revision: ListenerRevision) -> F
 fn mark_undelivered() -> hcm::LocalReplyConfig {
     let mapper = message!(hcm::ResponseMapper {
         filter: Some(failures::connect_failure()),
-        headers_to_add: vec![header(UNDELIVERED_HEADER, "true", false)]
+        headers_to_add: vec![header(UNDELIVERED_HEADER, "true", false)],
     });
     message!(hcm::LocalReplyConfig { mappers: vec![mapper] })
 }
@@ -272,7 +272,7 @@ fn base(route: &str, stat_prefix: &str, service: &str) -> hcm::HttpConnectionMan
         route_specifier: Some(RouteSpecifier::Rds(message!(hcm::Rds {
             config_source: Some(ads()),
             route_config_name: route.to_owned(),
-        })))
+        }))),
     })
 }
 
@@ -290,7 +290,7 @@ fn untrusted_ip_detection() -> TypedExtensionConfig {
 pub(super) fn http_filter(name: &str, config: Any) -> hcm::HttpFilter {
     message!(hcm::HttpFilter {
         name: name.to_owned(),
-        config_type: Some(hcm::http_filter::ConfigType::TypedConfig(config))
+        config_type: Some(hcm::http_filter::ConfigType::TypedConfig(config)),
     })
 }
 

@@ -24,7 +24,7 @@ pub(super) fn save_destination() -> Filter {
     let destination = message!(FilterStateValue {
         key: Some(Key::ObjectKey("envoy.filters.listener.original_dst.local_ip".to_owned())),
         value: Some(Value::FormatString(text_format("%DOWNSTREAM_LOCAL_ADDRESS%".to_owned()))),
-        shared_with_upstream: SharedWithUpstream::Once.into()
+        shared_with_upstream: SharedWithUpstream::Once.into(),
     });
     let config = message!(Config { on_new_connection: vec![destination] });
     filter::inline("envoy.filters.network.set_filter_state", pack(config))
@@ -39,7 +39,7 @@ pub(super) fn transport_socket() -> core::TransportSocket {
         })
     };
     let transport = message!(InternalUpstreamTransport {
-        transport_socket: Some(socket("raw_buffer", pack(RawBuffer::default())))
+        transport_socket: Some(socket("raw_buffer", pack(RawBuffer::default()))),
     });
     socket("internal_upstream", pack(transport))
 }
@@ -50,12 +50,12 @@ pub(super) fn endpoint(listener: &str) -> eds::LbEndpoint {
         core::address::Address::EnvoyInternalAddress(message!(core::EnvoyInternalAddress {
             address_name_specifier: Some(AddressNameSpecifier::ServerListenerName(
                 listener.to_owned()
-            ))
+            )),
         }));
     let host = message!(eds::Endpoint {
-        address: Some(message!(core::Address { address: Some(address) }))
+        address: Some(message!(core::Address { address: Some(address) })),
     });
     message!(eds::LbEndpoint {
-        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host))
+        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host)),
     })
 }

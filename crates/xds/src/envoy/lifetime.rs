@@ -60,7 +60,7 @@ fn record_age() -> HttpFilter {
     let age = message!(FilterStateValue {
         key: Some(Key::ObjectKey(AGE_KEY.to_owned())),
         factory_key: "envoy.string".to_owned(),
-        value: Some(Value::FormatString(text_format(AGE_FORMAT.to_owned())))
+        value: Some(Value::FormatString(text_format(AGE_FORMAT.to_owned()))),
     });
     let config = message!(SetFilterState { on_request_headers: vec![age] });
     http_filter("envoy.filters.http.set_filter_state", pack(config))

@@ -63,7 +63,7 @@ fn bucket(Rate { count, interval }: Rate) -> Option<TokenBucket> {
 pub(super) fn connections(rate: Rate) -> Filter {
     let config = message!(network::LocalRateLimit {
         stat_prefix: "tcp_rate_limit".to_owned(),
-        token_bucket: bucket(rate)
+        token_bucket: bucket(rate),
     });
     filter::inline("envoy.filters.network.local_ratelimit", pack(config))
 }
@@ -83,19 +83,19 @@ pub(super) fn requests(
                 configs.iter().position(|(known, _)| *known == response).unwrap_or(configs.len());
             if index == configs.len() {
                 let always = Some(message!(RuntimeFractionalPercent {
-                    default_value: per_million(1_000_000)
+                    default_value: per_million(1_000_000),
                 }));
                 let config = message!(LocalRateLimit {
                     stat_prefix: STAT_PREFIX.to_owned(),
                     status: Some(message!(HttpStatus {
-                        code: status.unwrap_or(response.0).into()
+                        code: status.unwrap_or(response.0).into(),
                     })),
                     // The default, `UNAVAILABLE`, would make callers eject the instance.
                     rate_limited_as_resource_exhausted: response.0 == TOO_MANY_REQUESTS,
                     response_headers_to_add: headers(&response.1),
                     token_bucket: bucket(UNLIMITED),
                     filter_enabled: always.clone(),
-                    filter_enforced: always
+                    filter_enforced: always,
                 });
                 configs.push((response, config));
             }
@@ -117,7 +117,7 @@ pub(super) fn requests(
 pub(super) fn exempt_from(filters: &[(String, Any)]) -> Vec<(String, Any)> {
     let config = pack(message!(LocalRateLimit {
         stat_prefix: STAT_PREFIX.to_owned(),
-        token_bucket: bucket(UNLIMITED)
+        token_bucket: bucket(UNLIMITED),
     }));
     filters.iter().map(|(name, _)| (name.clone(), config.clone())).collect()
 }
@@ -169,7 +169,7 @@ pub(super) fn faults(faults: &[(Vec<HeaderMatch>, Fault)]) -> Vec<(String, Any)>
             })),
             abort: fault.abort.map(|(status, share)| message!(FaultAbort {
                 percentage: per_million(share),
-                error_type: Some(fault_abort::ErrorType::HttpStatus(status.into()))
+                error_type: Some(fault_abort::ErrorType::HttpStatus(status.into())),
             })),
             response_rate_limit: fault.bandwidth.map(|(limit_kbps, share)| message!(
                 FaultRateLimit {
@@ -178,7 +178,7 @@ pub(super) fn faults(faults: &[(Vec<HeaderMatch>, Fault)]) -> Vec<(String, Any)>
                         fault_rate_limit::FixedLimit { limit_kbps }
                     ),)),
                 }
-            ))
+            )),
         })
     };
     faults

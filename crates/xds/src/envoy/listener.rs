@@ -198,7 +198,7 @@ fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> p
         filter_chains: mtls
             .into_iter()
             .chain(plan.accepts_plaintext.then(|| chain(false)))
-            .collect()
+            .collect(),
     });
     if plan.is_monitoring {
         listener.per_connection_buffer_limit_bytes = uint32(MONITORING_BUFFER_BYTES);
@@ -231,7 +231,7 @@ pub(super) fn tls_inspector(plan: &ListenerPlan) -> pb::ListenerFilter {
 
     message!(pb::ListenerFilter {
         name: "envoy.filters.listener.tls_inspector".to_owned(),
-        config_type: Some(pb::listener_filter::ConfigType::TypedConfig(pack(inspector)))
+        config_type: Some(pb::listener_filter::ConfigType::TypedConfig(pack(inspector))),
     })
 }
 
@@ -267,7 +267,7 @@ fn by_sni(
     listener.filter_chains.extend(with_own_chain.map(|(cluster, _)| {
         message!(pb::FilterChain {
             name: cluster.to_string(),
-            filters: vec![proxy(cluster.clone())]
+            filters: vec![proxy(cluster.clone())],
         })
     }));
     listener.listener_filters = vec![tls_inspector(plan)];
@@ -315,7 +315,7 @@ fn terminating(
         filters,
         transport_socket,
         transport_socket_connect_timeout: handshake_timeout,
-        metadata
+        metadata,
     })
 }
 

@@ -60,7 +60,7 @@ pub(super) fn ingress(chain: &str, clusters: &[(Arc<str>, Option<Fallback>)]) ->
         .map(|suffix| on_sni(MatchPattern::Suffix(suffix.to_owned()), select(chain.to_owned())));
     message!(Matcher {
         matcher_type: Some(first_of(services.chain(zonal).chain(others))),
-        on_no_match: None
+        on_no_match: None,
     })
 }
 
@@ -73,11 +73,11 @@ fn by_zone(cluster: &str) -> Option<FieldMatcher> {
         is(pack(ApplicationProtocolInput::default()), MatchPattern::Contains(alpn)),
     ];
     let both = message!(Predicate {
-        match_type: Some(MatchType::AndMatcher(message!(PredicateList { predicate })))
+        match_type: Some(MatchType::AndMatcher(message!(PredicateList { predicate }))),
     });
     Some(message!(FieldMatcher {
         predicate: Some(both),
-        on_match: Some(select(cluster.to_owned()))
+        on_match: Some(select(cluster.to_owned())),
     }))
 }
 
@@ -102,7 +102,7 @@ pub(super) fn egress(chains: &[EgressChain], others: Matcher) -> Matcher {
     }
     message!(Matcher {
         matcher_type: Some(first_of(matchers)),
-        on_no_match: Some(Box::new(nested(others)))
+        on_no_match: Some(Box::new(nested(others))),
     })
 }
 
@@ -118,7 +118,7 @@ fn sni_matches(pattern: &SniPattern) -> Predicate {
         predicate.push(message!(Predicate { match_type: Some(negation) }));
     }
     message!(Predicate {
-        match_type: Some(MatchType::AndMatcher(message!(PredicateList { predicate })))
+        match_type: Some(MatchType::AndMatcher(message!(PredicateList { predicate }))),
     })
 }
 
@@ -139,7 +139,7 @@ fn regex(pattern: &str) -> MatchPattern {
 fn nested(matcher: Matcher) -> OnMatch {
     message!(OnMatch {
         on_match: Some(on_match::OnMatch::Matcher(matcher.into())),
-        keep_matching: false
+        keep_matching: false,
     })
 }
 
@@ -164,7 +164,7 @@ pub(super) fn is(input: Any, pattern: MatchPattern) -> Predicate {
 pub(super) fn predicate(input: Any, matcher: single_predicate::Matcher) -> Predicate {
     let input = Some(message!(TypedExtensionConfig {
         name: "input".to_owned(),
-        typed_config: Some(input)
+        typed_config: Some(input),
     }));
     message!(Predicate {
         match_type: Some(MatchType::SinglePredicate(message!(SinglePredicate {

@@ -57,7 +57,7 @@ pub(crate) fn pack<M: Message + Name>(message: M) -> Any {
 pub(super) fn address(address: &str, port: u16) -> core::Address {
     let socket = message!(core::SocketAddress {
         address: address.to_owned(),
-        port_specifier: Some(core::socket_address::PortSpecifier::PortValue(u32::from(port)))
+        port_specifier: Some(core::socket_address::PortSpecifier::PortValue(u32::from(port))),
     });
     message!(core::Address { address: Some(core::address::Address::SocketAddress(socket)) })
 }
@@ -68,7 +68,7 @@ pub(super) fn ads() -> core::ConfigSource {
         resource_api_version: core::ApiVersion::V3.into(),
         config_source_specifier: Some(core::config_source::ConfigSourceSpecifier::Ads(
             core::AggregatedConfigSource::default(),
-        ))
+        )),
     })
 }
 
@@ -91,7 +91,7 @@ pub(super) fn regex(regex: String) -> StringMatcher {
 
 pub(super) fn inline(bytes: &[u8]) -> core::DataSource {
     message!(core::DataSource {
-        specifier: Some(core::data_source::Specifier::InlineBytes(bytes.to_vec()))
+        specifier: Some(core::data_source::Specifier::InlineBytes(bytes.to_vec())),
     })
 }
 
@@ -147,7 +147,7 @@ pub(super) fn header(key: &str, value: &str, append: bool) -> core::HeaderValueO
     message!(core::HeaderValueOption {
         header: Some(header),
         append_action: if append { AppendIfExistsOrAdd } else { OverwriteIfExistsOrAdd }.into(),
-        keep_empty_value: value.is_empty()
+        keep_empty_value: value.is_empty(),
     })
 }
 

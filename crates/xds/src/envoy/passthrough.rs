@@ -58,7 +58,7 @@ pub(super) fn listener(
             1 => conditions.pop(),
             _ => Some(message!(Predicate {
                 match_type: Some(MatchType::AndMatcher(message!(PredicateList {
-                    predicate: conditions
+                    predicate: conditions,
                 }))),
             })),
         };
@@ -151,7 +151,7 @@ fn is_within(cidr_ranges: Vec<CidrRange>) -> Predicate {
         Some(pack(message!(Ip { cidr_ranges, stat_prefix: "passthrough".to_owned() })));
     let matcher = message!(TypedExtensionConfig {
         name: "envoy.matching.matchers.ip".to_owned(),
-        typed_config
+        typed_config,
     });
     predicate(
         pack(input::DestinationIpInput::default()),
@@ -165,7 +165,7 @@ fn any_of(mut predicate: Vec<Predicate>) -> Predicate {
         return predicate.remove(0);
     }
     message!(Predicate {
-        match_type: Some(MatchType::OrMatcher(message!(PredicateList { predicate })))
+        match_type: Some(MatchType::OrMatcher(message!(PredicateList { predicate }))),
     })
 }
 
@@ -213,7 +213,7 @@ pub(super) fn tcp_chain(to: &Result<Arc<str>, Refusal>) -> pb::FilterChain {
     let name = to.as_ref().map_or_else(|refusal| format!("{refusal:?}"), ToString::to_string);
     message!(pb::FilterChain {
         name,
-        filters: vec![filter::inline(names::TCP_PROXY_FILTER, pack(proxy))]
+        filters: vec![filter::inline(names::TCP_PROXY_FILTER, pack(proxy))],
     })
 }
 
@@ -260,7 +260,7 @@ fn http_chain(
             .chain([host("*", route::route::Action::DirectResponse(denied))])
             .collect(),
         ignore_port_in_host_matching: true,
-        validate_clusters: boolean(false)
+        validate_clusters: boolean(false),
     });
     message!(pb::FilterChain { name, filters: vec![http::fixed(routes, revision)] })
 }
@@ -308,7 +308,7 @@ fn uninspected_ports(allowed: &[Allowed]) -> pb::ListenerFilterChainMatchPredica
         };
         // A set needs two rules, and no connection has port 0.
         rule(Rule::OrMatch(message!(MatchSet {
-            rules: ports.into_iter().chain([0]).map(port).collect()
+            rules: ports.into_iter().chain([0]).map(port).collect(),
         })))
     };
 

@@ -50,7 +50,7 @@ pub(super) fn http1(service: &str) -> pb::Http1ProtocolOptions {
         accept_http_10: true,
         default_host_for_http_10: service.to_owned(),
         enable_trailers: true,
-        ignore_http_11_upgrade: vec![regex(IGNORED_UPGRADES.to_owned())]
+        ignore_http_11_upgrade: vec![regex(IGNORED_UPGRADES.to_owned())],
     })
 }
 
@@ -62,7 +62,7 @@ pub(super) fn http2() -> pb::Http2ProtocolOptions {
         max_outbound_frames: uint32(MAX_QUEUED_FRAMES),
         max_outbound_control_frames: uint32(MAX_CANCELLATIONS),
         // One malformed message must not end the other streams of its connection.
-        override_stream_error_on_invalid_http_message: boolean(true)
+        override_stream_error_on_invalid_http_message: boolean(true),
     })
 }
 
@@ -97,7 +97,7 @@ pub(super) fn http2_server(revision: ListenerRevision) -> pb::Http2ProtocolOptio
 pub(super) fn http2_client() -> pb::Http2ProtocolOptions {
     let pings = message!(pb::KeepaliveSettings {
         interval: seconds(PING_INTERVAL_SECS),
-        timeout: seconds(PING_TIMEOUT_SECS)
+        timeout: seconds(PING_TIMEOUT_SECS),
     });
     message!(pb::Http2ProtocolOptions { connection_keepalive: Some(pings), ..http2() })
 }
@@ -111,7 +111,7 @@ pub(super) fn common() -> pb::HttpProtocolOptions {
 pub(super) fn common_client() -> pb::HttpProtocolOptions {
     message!(pb::HttpProtocolOptions {
         max_headers_count: uint32(MAX_HEADERS),
-        max_response_headers_kb: uint32(MAX_HEADERS_KIB)
+        max_response_headers_kb: uint32(MAX_HEADERS_KIB),
     })
 }
 

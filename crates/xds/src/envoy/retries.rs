@@ -36,7 +36,7 @@ pub(super) fn policy(plan: &Retry) -> pb::RetryPolicy {
         rate_limited_retry_back_off: plan.rate_limited.as_ref().map(rate_limited),
         retry_host_predicate: host_predicates(&plan.hosts),
         host_selection_retry_max_attempts: plan.hosts.max_attempts.into(),
-        retry_priority: update_frequency(plan).map(other_priority)
+        retry_priority: update_frequency(plan).map(other_priority),
     })
 }
 

@@ -42,7 +42,7 @@ pub(super) fn encode(plan: &RouteTable) -> NamedResource {
         name: plan.name.to_string(),
         request_headers_to_add: headers(plan.add_to_requests.as_slice()),
         request_headers_to_remove: names(plan.remove_from_requests),
-        response_headers_to_remove: names(plan.remove_from_responses)
+        response_headers_to_remove: names(plan.remove_from_responses),
     }));
     configuration.value.extend(field(VIRTUAL_HOSTS, &virtual_host(plan)));
     let destinations = plan.routes.iter().flat_map(RoutePlan::destinations);
@@ -69,7 +69,7 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
         if let Some(pb::route::Action::Route(action)) = &mut route.action {
             let automatic =
                 pb::route_action::HostRewriteSpecifier::AutoHostRewrite(message!(BoolValue {
-                    value: true
+                    value: true,
                 }));
             action.host_rewrite_specifier.get_or_insert(automatic);
         }
@@ -78,7 +78,7 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
         name: plan.host.to_string(),
         routes: Vec::from_iter(plan.forwards_to_proxies.then(reject_invalid_host)),
         domains: vec!["*".to_owned()],
-        retry_policy: take_common_retries(&mut routes)
+        retry_policy: take_common_retries(&mut routes),
     });
     let mut filters = limits::requests(&plan.limits, plan.access.has_mtls(), None);
     let mut health_checks = Vec::new();
@@ -126,9 +126,9 @@ fn reject_invalid_host() -> pb::Route {
         name: names::INVALID_HOST_ROUTE.to_owned(),
         r#match: Some(message!(pb::RouteMatch {
             path_specifier: Some(pb::route_match::PathSpecifier::Prefix("/".to_owned())),
-            headers: vec![header_matcher(&is_invalid)]
+            headers: vec![header_matcher(&is_invalid)],
         })),
-        action: Some(pb::route::Action::DirectResponse(response))
+        action: Some(pb::route::Action::DirectResponse(response)),
     })
 }
 
@@ -180,7 +180,7 @@ fn routes(plan: &RoutePlan) -> Vec<pb::Route> {
         request_headers_to_add: headers(&plan.request_headers.update),
         request_headers_to_remove: plan.request_headers.remove.clone(),
         response_headers_to_add: headers(&plan.response_headers.update),
-        response_headers_to_remove: plan.response_headers.remove.clone()
+        response_headers_to_remove: plan.response_headers.remove.clone(),
     });
     if plan.retries.is_empty() || !matches!(plan.action, Action::Forward(_)) {
         return vec![route];
@@ -222,7 +222,7 @@ fn route_match(RequestMatch { path, headers, query }: &RequestMatch) -> pb::Rout
     message!(pb::RouteMatch {
         path_specifier: Some(path),
         headers: headers.iter().map(header_matcher).collect(),
-        query_parameters: query.collect()
+        query_parameters: query.collect(),
     })
 }
 
@@ -236,7 +236,7 @@ fn action(plan: &RoutePlan) -> pb::route::Action {
         Action::Respond(status, body) => {
             pb::route::Action::DirectResponse(message!(pb::DirectResponseAction {
                 status: u32::from(*status),
-                body: Some(inline_text(body.clone()))
+                body: Some(inline_text(body.clone())),
             }))
         }
     }
@@ -258,7 +258,7 @@ fn forward(plan: &Forward, timeouts: &RequestTimeouts) -> pb::RouteAction {
                 HostRewriteSpecifier::HostRewritePathRegex(substitute(regex))
             }
         }),
-        request_mirror_policies: plan.mirrors.iter().map(mirror).collect()
+        request_mirror_policies: plan.mirrors.iter().map(mirror).collect(),
     });
     if plan.backends.iter().any(|backend| backend.destination.is_none()) {
         action.cluster_not_found_response_code =
@@ -286,7 +286,7 @@ fn hash(HashPolicy { source, is_terminal }: &HashPolicy) -> pb::route_action::Ha
         })),
         HashSource::SourceIp => {
             PolicySpecifier::ConnectionProperties(message!(hash::ConnectionProperties {
-                source_ip: true
+                source_ip: true,
             }))
         }
         HashSource::QueryParameter(name) => {
@@ -298,7 +298,7 @@ fn hash(HashPolicy { source, is_terminal }: &HashPolicy) -> pb::route_action::Ha
     };
     message!(pb::route_action::HashPolicy {
         policy_specifier: Some(specifier),
-        terminal: *is_terminal
+        terminal: *is_terminal,
     })
 }
 
@@ -307,13 +307,13 @@ fn clusters(backends: &[Backend]) -> pb::route_action::ClusterSpecifier {
     let weight = |backend: &Backend| {
         message!(pb::weighted_cluster::ClusterWeight {
             name: names::backend(backend.destination.as_ref()),
-            weight: uint32(backend.weight)
+            weight: uint32(backend.weight),
         })
     };
     match backends {
         [only] => ClusterSpecifier::Cluster(names::backend(only.destination.as_ref())),
         several => ClusterSpecifier::WeightedClusters(message!(pb::WeightedCluster {
-            clusters: several.iter().map(weight).collect()
+            clusters: several.iter().map(weight).collect(),
         })),
     }
 }
@@ -326,8 +326,8 @@ fn mirror(Mirror { destination, per_million }: &Mirror) -> pb::route_action::Req
     message!(pb::route_action::RequestMirrorPolicy {
         cluster: mirror_cluster(destination),
         runtime_fraction: Some(message!(core::RuntimeFractionalPercent {
-            default_value: super::message::per_million(*per_million)
-        }))
+            default_value: super::message::per_million(*per_million),
+        })),
     })
 }
 
@@ -350,7 +350,7 @@ fn redirect(plan: &Redirect) -> pb::RedirectAction {
             PathRewrite::Prefix(prefix) => PathRewriteSpecifier::PrefixRewrite(prefix.clone()),
             PathRewrite::Regex(regex) => PathRewriteSpecifier::RegexRewrite(substitute(regex)),
         }),
-        response_code: code.into()
+        response_code: code.into(),
     })
 }
 
@@ -368,7 +368,7 @@ mod tests {
         let policy = |count| Some(message!(pb::RetryPolicy { num_retries: uint32(count) }));
         let route = |retry_policy| {
             message!(pb::Route {
-                action: Some(pb::route::Action::Route(message!(pb::RouteAction { retry_policy })))
+                action: Some(pb::route::Action::Route(message!(pb::RouteAction { retry_policy }))),
             })
         };
         let mut equal = [route(policy(2)), pb::Route::default(), route(policy(2))];

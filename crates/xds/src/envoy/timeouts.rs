@@ -26,7 +26,7 @@ pub(super) fn hide_from_outlier_detection(manager: &mut hcm::HttpConnectionManag
     let mapper = message!(hcm::ResponseMapper {
         filter: Some(failures::timeout()),
         status_code: uint32(GATEWAY_TIMEOUT),
-        body: Some(inline_text(BODY.to_owned()))
+        body: Some(inline_text(BODY.to_owned())),
     });
     manager.local_reply_config.get_or_insert_default().mappers.push(mapper);
 }

@@ -20,6 +20,9 @@ use crate::proxy::Identity;
 /// The client ALPN, as in Kuma. A permissive inbound uses it to recognize mesh traffic.
 pub(super) const CLIENT_ALPN: &str = "kuma";
 
+/// Envoy's default curves, and P-384. With TLS 1.2, the curve of the server's certificate must be among them.
+const EXTERNAL_CURVES: [&str; 3] = ["X25519", "P-256", "P-384"];
+
 /// Builds the server context, which requires a mesh certificate. It sets no ALPN, because Envoy
 /// would select the codec from the negotiated protocol and parse HTTP/2 as HTTP/1.
 pub(super) fn downstream(
@@ -30,7 +33,7 @@ pub(super) fn downstream(
     let peers = domains.map(|domain| prefix(names::spiffe_id(domain, "")));
     let mut context = message!(pb::DownstreamTlsContext {
         common_tls_context: Some(common(mesh, peers, params)),
-        require_client_certificate: boolean(true)
+        require_client_certificate: boolean(true),
     });
 
     // A resumed session would outlive its certificate.
@@ -58,7 +61,7 @@ pub(super) fn upstream(
         common_tls_context: Some(common),
         sni: sni.clone().unwrap_or_default(),
         // A resumed session would outlive the server's certificate.
-        max_session_keys: uint32(0)
+        max_session_keys: uint32(0),
     })))
 }
 
@@ -88,28 +91,30 @@ pub(super) fn external(server: &Server, is_http2: bool) -> Option<core::Transpor
                 .into_iter()
                 .flatten()
                 .flat_map(name_matchers)
-                .collect()
+                .collect(),
         })
     });
     let certificate = tls.client.iter().map(|[chain, key]| {
         message!(pb::TlsCertificate {
             certificate_chain: Some(inline(&chain.0)),
-            private_key: Some(inline(&key.0))
+            private_key: Some(inline(&key.0)),
         })
     });
     let max = if tls.params.max == TlsVersion::Auto { TlsVersion::V1_3 } else { tls.params.max };
+    let mut params = parameters(&TlsParams { max, ..tls.params.clone() });
+    params.ecdh_curves = EXTERNAL_CURVES.map(str::to_owned).into();
     let common = message!(pb::CommonTlsContext {
-        tls_params: Some(parameters(&TlsParams { max, ..tls.params.clone() })),
+        tls_params: Some(params),
         tls_certificates: certificate.collect(),
         validation_context_type: validation.map(ValidationContext),
-        alpn_protocols: is_http2.then(|| "h2".to_owned()).into_iter().collect()
+        alpn_protocols: is_http2.then(|| "h2".to_owned()).into_iter().collect(),
     });
     let sni =
         tls.server_name.as_ref().or_else(|| Some(host).filter(|it| it.parse::<IpAddr>().is_err()));
     Some(socket(pack(message!(pb::UpstreamTlsContext {
         common_tls_context: Some(common),
         sni: sni.cloned().unwrap_or_default(),
-        allow_renegotiation: tls.allows_renegotiation
+        allow_renegotiation: tls.allows_renegotiation,
     }))))
 }
 
@@ -127,7 +132,7 @@ fn name_matchers(
     types.iter().map(move |san_type| {
         message!(pb::SubjectAltNameMatcher {
             san_type: (*san_type).into(),
-            matcher: matcher.clone()
+            matcher: matcher.clone(),
         })
     })
 }
@@ -138,7 +143,7 @@ fn parameters(TlsParams { min, max, ciphers }: &TlsParams) -> pb::TlsParameters 
     message!(pb::TlsParameters {
         tls_minimum_protocol_version,
         tls_maximum_protocol_version,
-        cipher_suites: ciphers.clone()
+        cipher_suites: ciphers.clone(),
     })
 }
 
@@ -146,11 +151,11 @@ fn parameters(TlsParams { min, max, ciphers }: &TlsParams) -> pb::TlsParameters 
 pub(super) fn secrets(mesh: &str, identity: &Identity) -> Resources {
     let certificate = message!(pb::TlsCertificate {
         certificate_chain: Some(inline(&identity.cert_chain_pem)),
-        private_key: Some(inline(&identity.key_pem))
+        private_key: Some(inline(&identity.key_pem)),
     });
     let roots = message!(pb::CertificateValidationContext {
         trusted_ca: Some(inline(&identity.ca_pem)),
-        crl: Some(&identity.crl_pem).filter(|crls| !crls.is_empty()).map(|pem| inline(pem))
+        crl: Some(&identity.crl_pem).filter(|crls| !crls.is_empty()).map(|pem| inline(pem)),
     });
     let secret = |name: String, content: pb::secret::Type| {
         let secret = message!(pb::Secret { name: name.clone(), r#type: Some(content) });
@@ -175,19 +180,19 @@ fn common(
     let uri = |peer| {
         message!(pb::SubjectAltNameMatcher {
             san_type: pb::subject_alt_name_matcher::SanType::Uri.into(),
-            matcher: Some(peer)
+            matcher: Some(peer),
         })
     };
     let validation = message!(CombinedCertificateValidationContext {
         default_validation_context: Some(message!(pb::CertificateValidationContext {
-            match_typed_subject_alt_names: peers.into_iter().map(uri).collect()
+            match_typed_subject_alt_names: peers.into_iter().map(uri).collect(),
         })),
-        validation_context_sds_secret_config: Some(sds_config(names::ca_secret(mesh)))
+        validation_context_sds_secret_config: Some(sds_config(names::ca_secret(mesh))),
     });
     message!(pb::CommonTlsContext {
         tls_params: params.map(parameters),
         tls_certificate_sds_secret_configs: vec![sds_config(names::identity_secret(mesh))],
-        validation_context_type: Some(ValidationContextType::CombinedValidationContext(validation))
+        validation_context_type: Some(ValidationContextType::CombinedValidationContext(validation)),
     })
 }
 

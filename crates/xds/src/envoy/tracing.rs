@@ -86,7 +86,7 @@ pub(super) fn config(plan: &Tracing, service: &str) -> hcm::Tracing {
         client_sampling,
         random_sampling,
         custom_tags: plan.tags.iter().map(tag).collect(),
-        provider: Some(provider(plan, service.to_owned()))
+        provider: Some(provider(plan, service.to_owned())),
     })
 }
 
@@ -106,7 +106,7 @@ fn provider(
                     .to_owned(),
                 collector_endpoint_version: if is_proto { HttpProto } else { HttpJson }.into(),
                 trace_id_128bit: has_long_ids,
-                shared_span_context: boolean(shares_spans)
+                shared_span_context: boolean(shares_spans),
             });
             ("zipkin", pack(config))
         }
@@ -127,7 +127,7 @@ fn provider(
                 pack(message!(pb::OpenTelemetryConfig {
                     grpc_service,
                     http_service,
-                    service_name
+                    service_name,
                 })),
             )
         }
@@ -153,7 +153,7 @@ pub(super) fn grpc_service(collector: &Collector) -> Option<core::GrpcService> {
     // The default authority is the cluster's name, which is not a valid one.
     let target = message!(EnvoyGrpc {
         cluster_name: names::collector(collector),
-        authority: collector.authority()
+        authority: collector.authority(),
     });
     let service =
         message!(core::GrpcService { target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)) });

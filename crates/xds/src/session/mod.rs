@@ -457,7 +457,7 @@ impl Session {
             resources: upserts.iter().map(|(name, encoded)| resource(name, encoded)).collect(),
             type_url: kind.url(),
             removed_resources: removed.iter().map(ToString::to_string).collect(),
-            nonce: self.last_nonce.to_string()
+            nonce: self.last_nonce.to_string(),
         })
     }
 }
@@ -466,6 +466,6 @@ fn resource(name: &str, encoded: &Encoded) -> Resource {
     message!(Resource {
         name: name.to_owned(),
         version: encoded.version().to_owned(),
-        resource: Some(encoded.any())
+        resource: Some(encoded.any()),
     })
 }

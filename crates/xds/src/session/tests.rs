@@ -33,7 +33,7 @@ pub(super) fn config(clusters: &str, listeners: &str, routes: &str) -> Config {
         let cluster = message!(Cluster {
             name: name.into(),
             alt_stat_name: bytes.into(),
-            eds_cluster_config: Some(Default::default())
+            eds_cluster_config: Some(Default::default()),
         });
         config.clusters.insert(name.into(), Encoded::new(cluster, References::default()));
         let endpoints = message!(ClusterLoadAssignment { cluster_name: name.into() });
@@ -105,14 +105,14 @@ fn at_version(local: u64) -> Versions {
 fn subscribe(kind: ResourceType, names: &[&str]) -> DeltaDiscoveryRequest {
     message!(DeltaDiscoveryRequest {
         type_url: kind.url(),
-        resource_names_subscribe: names.iter().map(|name| (*name).to_owned()).collect()
+        resource_names_subscribe: names.iter().map(|name| (*name).to_owned()).collect(),
     })
 }
 
 fn ack(response: &DeltaDiscoveryResponse) -> DeltaDiscoveryRequest {
     message!(DeltaDiscoveryRequest {
         type_url: response.type_url.clone(),
-        response_nonce: response.nonce.clone()
+        response_nonce: response.nonce.clone(),
     })
 }
 

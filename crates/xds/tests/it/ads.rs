@@ -58,7 +58,7 @@ impl Authority {
     pub(crate) fn named(name: &str) -> Self {
         // Path length 0, like Kuma's roots and early Higuma roots.
         let params = Self::params(name);
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
         let (trusted, revoked, intermediate_pem) = (pem.clone(), String::new(), String::new());
         Self { trusted, pem, revoked, intermediate_pem, issuer: rcgen::Issuer::new(params, key) }
@@ -76,7 +76,7 @@ impl Authority {
     /// Issues an intermediate CA for a zone.
     pub(crate) fn zone_ca(&self, zone: &str) -> Self {
         let params = Self::params(zone);
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let intermediate_pem = params.signed_by(&key, &self.issuer).unwrap().pem();
         let (pem, trusted, revoked) = (self.pem.clone(), self.pem.clone(), String::new());
         Self { pem, trusted, revoked, intermediate_pem, issuer: rcgen::Issuer::new(params, key) }
@@ -113,7 +113,7 @@ impl Authority {
         let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.subject_alt_names = names;
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         Identity {
             cert_chain_pem: format!("{}{}", certificate.pem(), self.intermediate_pem)

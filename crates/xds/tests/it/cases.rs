@@ -132,7 +132,8 @@ pub(crate) fn state(version: u64, zone: &str, documents: &[&str]) -> Snapshot {
 pub(crate) fn identity() -> &'static Identity {
     static IDENTITY: OnceLock<Identity> = OnceLock::new();
     IDENTITY.get_or_init(|| {
-        let key = rcgen::KeyPair::generate().expect("generate key");
+        let key =
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("generate key");
         let mut params = rcgen::CertificateParams::new(Vec::new()).expect("valid params");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let uri = "spiffe://default/web".try_into().expect("ASCII");

@@ -977,7 +977,7 @@ impl StrictSidecar {
                     .resources(kind)
                     .keys()
                     .map(ToString::to_string)
-                    .collect()
+                    .collect(),
             });
             session.on_request(&subscription).unwrap();
         }
@@ -1012,7 +1012,7 @@ impl StrictSidecar {
                 let answer = message!(DeltaDiscoveryRequest {
                     type_url: response.type_url,
                     response_nonce: response.nonce,
-                    error_detail: is_rejected.then_some(error)
+                    error_detail: is_rejected.then_some(error),
                 });
                 responses.extend(self.session.on_request(&answer).unwrap());
             }
@@ -1218,7 +1218,7 @@ fn producer_cannot_accumulate_filter_chains() {
         session.on_config(config, Versions::default());
         let request = message!(DeltaDiscoveryRequest {
             type_url: ResourceType::Listener.url(),
-            initial_resource_versions: versions.clone()
+            initial_resource_versions: versions.clone(),
         });
         let sent = session.on_request(&request).unwrap().remove(0).resources.remove(0);
         assert_eq!(session.take_drained_outbounds(), versions.len());

@@ -362,7 +362,7 @@ fn decode(bytes: Bytes) -> Result<DeltaDiscoveryRequest, Status> {
         resource_names_unsubscribe: wire.unsubscribe,
         initial_resource_versions: wire.versions,
         response_nonce: wire.nonce,
-        error_detail: wire.error.map(|WireStatus { message }| message!(rpc::Status { message }))
+        error_detail: wire.error.map(|WireStatus { message }| message!(rpc::Status { message })),
     }))
 }
 
@@ -391,7 +391,7 @@ mod tests {
             resource_names_unsubscribe: vec!["b".into()],
             initial_resource_versions: [("c".into(), "1".into())].into(),
             response_nonce: "nonce".into(),
-            error_detail: Some(message!(rpc::Status { message: "no".into() }))
+            error_detail: Some(message!(rpc::Status { message: "no".into() })),
         });
         assert_eq!(decode(request.encode_to_vec().into()).unwrap(), request);
     }

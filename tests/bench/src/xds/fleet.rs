@@ -12,10 +12,9 @@ use higuma_api::query::{
     Reply, TRAFFIC_NONCE, encode,
 };
 use higuma_lab::{Lab, eventually, port};
-use higuma_model::message;
 use higuma_testkit::{
     AdsClient, AdsStream, DeltaDiscoveryRequest as Request, DeltaDiscoveryResponse as Response,
-    XdsType,
+    XdsType, message,
 };
 use prost::Message as _;
 use serde_json::json;

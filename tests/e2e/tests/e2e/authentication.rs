@@ -14,7 +14,7 @@ use crate::support::*;
 /// Returns a global node with mesh `shop`, and a zone that accepts only the global node's tokens.
 fn topology() -> Topology {
     // This fails only if another test has already installed the provider.
-    higuma_serve::install_crypto_provider();
+    higuma_testkit::install_crypto_provider();
     let settings = Settings::new().without("--token-key --secrets-key-file");
     Topology::new().globals(1).zone("east", 1).manifests(&[&mesh("shop")]).configure("*", settings)
 }
@@ -86,7 +86,7 @@ async fn presents(lab: &Lab, node: &str, port: u16, pem: &str) -> Result<()> {
     let (mut roots, client) = (rustls::RootCertStore::empty(), key_pair(lab, "node-1")?);
     roots.add(certificate(&read(lab, "pki/ca.pem")?)?)?;
     let key = PrivateKeyDer::from_pem_slice(client.as_bytes())?;
-    let config = higuma_serve::client_config_builder().with_root_certificates(roots);
+    let config = higuma_testkit::client_config_builder().with_root_certificates(roots);
     let config = config.with_client_auth_cert(vec![certificate(&client)?], key)?;
     let (connector, server) =
         (tokio_rustls::TlsConnector::from(Arc::new(config)), lab.local(node, port)?);

@@ -30,14 +30,17 @@ async fn respond(request: hyper::Request<Incoming>) -> Result<hyper::Response<Fu
 }
 
 impl Server {
-    async fn start(ca: &Authority) -> Result<Self> {
-        let provider = Arc::new(higuma_serve::crypto_provider());
+    async fn start(
+        ca: &Authority,
+        version: &'static rustls::SupportedProtocolVersion,
+    ) -> Result<Self> {
+        let provider = Arc::new(higuma_testkit::crypto_provider());
         let mut roots = rustls::RootCertStore::empty();
         roots.add(ca.0.der().clone())?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
         let (certificate, key) = ca.issue(&["localhost"])?;
         let config = rustls::ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
+            .with_protocol_versions(&[version])?
             .with_client_cert_verifier(clients.build()?)
             .with_single_cert(vec![certificate.into()], key.into())?;
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
@@ -147,7 +150,9 @@ async fn external_services_work_with_and_without_egress() -> Result<()> {
     let topology = topology.workload("east", caller("web")).workload("east", caller("batch"));
     let topology = topology.workload("west", Workload::new("api")).manifests(&[MTLS_MESH]);
     let (lab, ca) = (Lab::loopback(topology).await?, Authority::new()?);
-    let (server, (certificate, key)) = (Server::start(&ca).await?, ca.issue(&["client"])?);
+    let server = Server::start(&ca, &rustls::version::TLS13).await?;
+    let old_server = Server::start(&ca, &rustls::version::TLS12).await?;
+    let (certificate, key) = ca.issue(&["client"])?;
     let (http, key) = (json!({"kuma.io/protocol": "http"}), key.serialize_pem());
     let secrets = [
         ("ca", &ca.0.pem()),
@@ -161,7 +166,7 @@ async fn external_services_work_with_and_without_egress() -> Result<()> {
         secret("other", &ca.issue(&["other"])?.1.serialize_pem()),
         allow_web("all", &json!({"kind": "Mesh"})),
         server.legacy("partner", http.clone(), "key"),
-        server.legacy("partner-tcp", json!({}), "key"),
+        old_server.legacy("partner-tcp", json!({}), "key"),
         server.legacy(
             "regional",
             json!({"kuma.io/protocol": "http2", "kuma.io/zone": "west"}),

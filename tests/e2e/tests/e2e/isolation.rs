@@ -130,7 +130,7 @@ async fn role_is_limited_by_capabilities_and_quotas() -> Result<()> {
 #[tokio::test]
 async fn config_dump_has_no_key_from_the_secret_of_a_certificate() -> Result<()> {
     let lab = Lab::loopback(one_zone()).await?;
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate =
         rcgen::CertificateParams::new(["client".to_owned()])?.self_signed(&key)?.pem();
     let data = BASE64_STANDARD.encode(format!("{certificate}{}", key.serialize_pem()));
@@ -330,7 +330,7 @@ async fn service_cannot_exhaust_the_ingress() -> Result<()> {
 
 /// Returns an external service of mesh `other` whose client certificate only Envoy finds unusable.
 fn unusable_service(name: &str) -> Result<String> {
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let parameters = rcgen::CertificateParams::new(["client".to_owned()])?;
     let certificate = parameters.self_signed(&key)?;
 
@@ -386,7 +386,7 @@ async fn wait_fails_for_a_secret_that_the_egress_rejects() -> Result<()> {
     let lab =
         Lab::loopback(one_zone().egress("east").manifests(&[&with_egress, ALLOW_ALL])).await?;
 
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let parameters = rcgen::CertificateParams::new(["client".to_owned()])?;
     let certificate = parameters.self_signed(&key)?;
     let secret = |pem: &str| {
@@ -1175,7 +1175,7 @@ async fn sidecar_accepts_no_more_connections_than_its_flag_allows() -> Result<()
 
 /// Returns a ClientHello with an SNI that a TLS library would reject.
 fn client_hello(sni: &str) -> Result<Vec<u8>> {
-    let provider = Arc::new(higuma_serve::crypto_provider());
+    let provider = Arc::new(higuma_testkit::crypto_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?;
     let config =

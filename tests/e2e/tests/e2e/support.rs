@@ -156,9 +156,10 @@ impl Authority {
         Ok(Self(rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate()?)?))
     }
 
-    /// Issues a certificate for DNS names and URIs.
+    /// Issues a P-384 certificate for DNS names and URIs.
     pub(crate) fn issue(&self, names: &[&str]) -> Result<(rcgen::Certificate, rcgen::KeyPair)> {
-        let (mut params, key) = (rcgen::CertificateParams::default(), rcgen::KeyPair::generate()?);
+        let mut params = rcgen::CertificateParams::default();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384)?;
         for name in names {
             let is_uri = name.contains("://") && !name.starts_with("DNS:");
             let san = if is_uri { rcgen::SanType::URI } else { rcgen::SanType::DnsName };

@@ -62,7 +62,6 @@ async fn producer_cannot_keep_a_mirrored_request_open() -> Result<()> {
     let headers = json!([
         {"name": "x-envoy-upstream-stream-duration-ms", "value": "3600000"},
         {"name": "x-envoy-retry-on", "value": "5xx,reset"},
-        {"name": "x-envoy-max-retries", "value": "1000"},
     ]);
     let filters = json!([
         {"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": headers}},

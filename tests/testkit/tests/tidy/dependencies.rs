@@ -67,7 +67,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "lab",
         ],
     ),
-    ("testkit", &["model"]),
+    ("testkit", &["model", "serve"]),
     ("lab", &[]),
     ("e2e", &["lab"]),
     ("jepsen-style-tests", &["lab"]),
@@ -90,7 +90,8 @@ const EXCLUSIVE: &[(&str, &[&str])] = &[
     ("k8s-openapi", &["kubernetes"]),
     ("hickory*", &["dns", "e2e", "jepsen-style-tests"]),
     // `remote` implements the ADS service trait; it forwards Envoy messages but builds none.
-    ("envoy-types", &["xds", "kds", "remote", "testkit", "fuzz", "simulation"]),
+    // A test of `policy` reads the crate's .proto files.
+    ("envoy-types", &["xds", "kds", "remote", "policy", "testkit", "fuzz", "simulation"]),
     // Others mount routers through `serve::axum`.
     ("axum", &["serve", "rest"]),
 ];

@@ -93,7 +93,7 @@ fn fake_envoy_detects_unsafe_updates() {
     let upsert = |kind: ResourceType, name: &str| {
         message!(DeltaDiscoveryResponse {
             type_url: kind.url(),
-            resources: vec![resource(name, &config.resources(kind)[name])]
+            resources: vec![resource(name, &config.resources(kind)[name])],
         })
     };
     let [cluster, endpoints, tcp, http, route] =

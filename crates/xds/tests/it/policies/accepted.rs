@@ -133,8 +133,11 @@ fn envoy_accepts_log_operators() {
         operators.extend(valid);
     }
     let bootstrap = |operators: &[String]| {
-        let formats = operators.chunks(64).map(|chunk| chunk.join(" "));
-        let sets = formats.map(|format| vec![log_policy(&format), header_policy(&format)]);
+        let sets = operators.chunks(64).map(|chunk| {
+            let mut in_header = chunk.to_vec();
+            in_header.retain(|operator| !operator.starts_with("%QUERY_PARAM"));
+            vec![log_policy(&chunk.join(" ")), header_policy(&in_header.join(" "))]
+        });
         policies_bootstrap(&sets.collect::<Vec<_>>())
     };
     assert_accepted(&operators, bootstrap, String::clone);

@@ -271,9 +271,11 @@ async fn external_server_gets_calls_until_its_proxy_has_joined() -> Result<()> {
     let command = lab.exec("api", "setpriv").args(as_proxy.split(' '));
     let _proxy = command.args(arguments.split_terminator('\0')).into_command()?.spawn()?;
     let is_starting = async || {
-        let dataplane = lab.cli("get dataplane api -o yaml").ok().await?;
-        ensure!(dataplane.stdout.contains("inbound"), "{dataplane}");
-        Ok(dataplane.stdout.contains("higuma.io/starting"))
+        let overviews = lab.cli("inspect dataplanes -o json").ok().await?;
+        let overviews: Value = serde_json::from_str(&overviews.stdout)?;
+        let mut items = overviews["items"].as_array().into_iter().flatten();
+        let api = items.find(|item| item["name"] == "api").context("api has not registered")?;
+        Ok(api["labels"]["higuma.io/starting"] == "true")
     };
     wait_eq("api is starting", true, &is_starting).await?;
     lab.cli("wait --timeout 100s").ok().await?;

@@ -42,7 +42,7 @@ pub(super) struct Server {
 impl Server {
     /// Loads `ca.pem`, and the certificate and key in `server.pem`.
     pub(super) fn new(lab: &Lab) -> Result<Self> {
-        let provider = Arc::new(higuma_serve::crypto_provider());
+        let provider = Arc::new(higuma_testkit::crypto_provider());
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(lab.dir().join("ca.pem"))?)?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
