@@ -317,17 +317,21 @@ impl DnsProxy {
         transport: Transport,
         pressure: &Pressure,
     ) -> Option<Vec<u8>> {
+        let head_start_ends = Instant::now() + self.resolver.borrow().head_start();
         let mut best = None;
         let ask = self.ask_servers(query, transport, &pressure.hurry, &mut best);
         let is_abandoned = pressure.abandon.run_until_cancelled(ask).await.is_none();
-        match best {
-            Some(response) if !is_abandoned || !is_unusable(&response, query) => {
-                self.counts.count(QueryResult::Forwarded);
-                Some(response)
-            }
-            _ if is_abandoned => None,
-            _ => Some(self.fail(query)),
+
+        // A response that is still held back comes from a later server. The first may only be slow, and know better.
+        if is_abandoned
+            && (Instant::now() < head_start_ends
+                || best.as_ref().is_none_or(|response| is_unusable(response, query)))
+        {
+            return None;
         }
+        let Some(response) = best else { return Some(self.fail(query)) };
+        self.counts.count(QueryResult::Forwarded);
+        Some(response)
     }
 
     /// Tries each server until one has a usable response, as a stub resolver does. A slow one can still answer
@@ -573,28 +577,43 @@ mod tests {
     async fn every_query_of_a_burst_is_answered_while_the_first_server_is_down() {
         const QUERIES: usize = 8 * CAPACITY;
 
-        // A denial is held back, because the first server may know the name.
-        for code in [ResponseCode::NoError, ResponseCode::NXDomain] {
-            let Fixture { proxy, first, second } = Fixture::new(Duration::from_secs(2)).await;
-            with_client(proxy, async |client| {
-                for sent in 0..QUERIES {
-                    client.send(&QUERY).await.unwrap();
-                    receive(&first).await;
-                    if sent >= CAPACITY {
-                        respond(&second, code).await;
-                    }
+        let Fixture { proxy, first, second } = Fixture::new(Duration::from_secs(2)).await;
+        with_client(proxy, async |client| {
+            for sent in 0..QUERIES {
+                client.send(&QUERY).await.unwrap();
+                receive(&first).await;
+                if sent >= CAPACITY {
+                    respond(&second, ResponseCode::NoError).await;
                 }
-                for _ in 0..CAPACITY {
-                    respond(&second, code).await;
-                }
+            }
+            for _ in 0..CAPACITY {
+                respond(&second, ResponseCode::NoError).await;
+            }
 
-                for _ in 0..QUERIES {
-                    let mut received = [0; HEADER_BYTES];
-                    client.recv(&mut received).await.unwrap();
-                    assert_eq!(received, response(code));
-                }
-            })
-            .await;
+            for _ in 0..QUERIES {
+                let mut received = [0; HEADER_BYTES];
+                client.recv(&mut received).await.unwrap();
+                assert_eq!(received, response(ResponseCode::NoError));
+            }
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    async fn abandoned_query_is_denied_only_after_the_first_servers_head_start() {
+        let denial = response(ResponseCode::NXDomain).to_vec();
+        for (delay, expected) in [(MAX_HEAD_START / 20, None), (MAX_HEAD_START, Some(denial))] {
+            let Fixture { proxy, first: _first, second } = Fixture::new(SERVER_TIMEOUT).await;
+            let pressure = Pressure::default();
+            pressure.hurry.cancel();
+
+            let mut forward = std::pin::pin!(proxy.forward(&QUERY, Transport::Udp, &pressure));
+            let deny = respond(&second, ResponseCode::NXDomain);
+            let (early, ()) = tokio::join!(timeout(delay * 11 / 10, &mut forward), deny);
+            assert!(early.is_err(), "the second server's denial was returned at once");
+
+            pressure.abandon.cancel();
+            assert_eq!(forward.await, expected, "after {delay:?}");
         }
     }
 

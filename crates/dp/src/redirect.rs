@@ -5,6 +5,7 @@
 
 mod args;
 mod conntrack;
+mod control_planes;
 mod host;
 mod inbounds;
 pub(crate) mod pod;
@@ -52,6 +53,18 @@ pub struct Outcome {
 }
 
 impl InstallArgs {
+    /// Returns the flags with the packaged control planes' user excluded. Elsewhere, as in a container, that name or its
+    /// ID may belong to an application.
+    fn with_packaged_user(&self) -> Self {
+        let mut args = self.clone();
+        let user = control_planes::PACKAGED_USER;
+        let is_listed = args.exclude_users.iter().any(|listed| listed == user);
+        if !is_listed && has_unit() && host::uid(user).is_ok() {
+            args.exclude_users.push(user.to_owned());
+        }
+        args
+    }
+
     fn rules(&self) -> Result<Rules> {
         let proxy_uid = host::uid(&self.proxy_user).context("--proxy-user")?;
         ensure!(
@@ -130,8 +143,10 @@ impl InstallArgs {
 /// Fails without changing the rules if a user, `nft` or a privilege is missing, Kuma's rules exist,
 /// or `--wait` times out.
 pub fn install(args: &InstallArgs) -> Result<Outcome> {
+    let excludes_users = !args.exclude_users.is_empty();
+    let args = &args.with_packaged_user();
     let rules = args.rules()?;
-    let mut notes = Vec::new();
+    let mut notes = control_planes::warnings(&rules);
     if rules.dns != DnsCapture::None && host::uses_nss_resolve() {
         notes.push(
             "warning: applications bypass DNS and will not resolve mesh names: remove `resolve \
@@ -142,13 +157,24 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
 
     let servers = dns::configured_resolver().servers;
     let local_servers = servers.iter().filter(|server| is_own_address(server.ip()));
-    if rules.dns == DnsCapture::Local && local_servers.count() > 1 && args.exclude_users.is_empty()
+    if rules.dns == DnsCapture::Local && local_servers.count() > 1 && !excludes_users
     {
         notes.push(
             "warning: /etc/resolv.conf lists several resolvers on this host. If one forwards to \
              another, list its user in --exclude-users, or its queries will loop and time out"
                 .to_owned(),
         );
+    }
+
+    if let Some(first) = servers.first()
+        && rules.dns == DnsCapture::Local
+        && !is_own_address(first.ip())
+    {
+        notes.push(format!(
+            "warning: mesh names will not resolve. Only the queries to this host's own resolver can be \
+             redirected, but /etc/resolv.conf lists {} before it: list the local one first, or not at all",
+            first.ip()
+        ));
     }
 
     let mut script = if args.standby { rules.standby_script() } else { rules.script() };

@@ -190,7 +190,8 @@ mod tests {
         // Encoding the set through its generated type drops the validation options.
         let expected =
             prost_types::FileDescriptorSet { file: files.into_values().collect() }.encode_to_vec();
-        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        // Writing the file makes Cargo rebuild every crate.
+        if expected != DESCRIPTORS && std::env::var_os("UPDATE_GOLDEN").is_some() {
             return std::fs::write(
                 concat!(env!("CARGO_MANIFEST_DIR"), "/src/envoy.descriptors"),
                 expected,

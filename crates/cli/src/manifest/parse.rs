@@ -111,7 +111,7 @@ fn yaml(source: &Source, text: &str, offset: Offset) -> Result<Value, SyntaxErro
                 "template variables are only supported by `higuma dp run`; use a literal value";
             return (location, reason.to_owned());
         }
-        let message = error.to_string();
+        let message = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
         (location, format!("invalid YAML: {}", strip_location(&message)))
     })
 }

@@ -51,6 +51,8 @@ pub struct InstallArgs {
     #[arg(value_delimiter = ',', value_parser = parse_network)]
     pub(super) exclude_outbound_networks: Vec<IpNet>,
     /// Users whose outbound traffic and DNS queries bypass the proxy
+    ///
+    /// With the Higuma packages, that of the control planes, higuma, always does.
     #[arg(long, env = "HIGUMA_EXCLUDE_USERS", value_name = "USER", value_delimiter = ',')]
     pub(super) exclude_users: Vec<String>,
     /// Leave all inbound traffic alone, as a gateway needs
@@ -115,6 +117,10 @@ pub struct UninstallArgs {
 pub(super) struct PortRange(pub(super) u16, pub(super) u16);
 
 impl PortRange {
+    pub(super) fn contains(self, port: u16) -> bool {
+        (self.0..=self.1).contains(&port)
+    }
+
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let (from, to) = text.split_once('-').unwrap_or((text, text));
         let (from, to) = (parse_port(from)?, parse_port(to)?);

@@ -25,7 +25,7 @@ pub(super) const SAVED_FIREWALLS: [&str; 6] = [
     "/var/lib/nftables",
 ];
 
-fn read(path: impl AsRef<Path>) -> String {
+pub(super) fn read(path: impl AsRef<Path>) -> String {
     higuma_files::read_text(path.as_ref(), MAX_FILE_BYTES).unwrap_or_default()
 }
 

@@ -100,6 +100,34 @@ async fn check_nonlocal_bind(lab: &Lab) -> Result<()> {
 }
 
 #[tokio::test]
+async fn warns_about_what_the_rules_would_break() -> Result<()> {
+    const CONTROL_PLANE: &str = "a control plane runs on this host";
+    const RESOLVER: &str = "mesh names will not resolve";
+
+    require!(Namespaces);
+    let lab = hosts().await?;
+    lab.start("remote-peer").await?;
+    let warnings = async |node: &str, flags: &str| {
+        let output = lab.cli_on(node, &format!("{INSTALL} --dry-run {flags}")).ok().await?;
+        anyhow::Ok(output.stderr)
+    };
+
+    let shared = warnings("remote-peer", "").await?;
+    let warning = shared.lines().find(|line| line.contains(CONTROL_PLANE)).context("no warning")?;
+    let (_, flags) = warning.split_once(", add ").context("no flags")?;
+    ensure!(flags.contains("--exclude-users 0") && flags.contains("5678"), "{warning}");
+    assert_omits(&warnings("remote-peer", flags).await?, CONTROL_PLANE);
+    assert_omits(&warnings("vm", "").await?, CONTROL_PLANE);
+
+    let remote = format!("nameserver {}\n", lab.address("peer")?);
+    lab.set_resolv_conf("vm", &format!("{remote}nameserver 127.0.0.1\n"))?;
+    ensure!(warnings("vm", "").await?.contains(RESOLVER));
+    lab.set_resolv_conf("vm", &format!("nameserver 127.0.0.1\n{remote}"))?;
+    assert_omits(&warnings("vm", "").await?, RESOLVER);
+    lab.finish()
+}
+
+#[tokio::test]
 async fn excluded_and_open_connections_bypass_the_proxy() -> Result<()> {
     require!(Namespaces, Binary("nft"));
     let lab = hosts().await?;
