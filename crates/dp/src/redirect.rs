@@ -157,8 +157,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
 
     let servers = dns::configured_resolver().servers;
     let local_servers = servers.iter().filter(|server| is_own_address(server.ip()));
-    if rules.dns == DnsCapture::Local && local_servers.count() > 1 && !excludes_users
-    {
+    if rules.dns == DnsCapture::Local && local_servers.count() > 1 && !excludes_users {
         notes.push(
             "warning: /etc/resolv.conf lists several resolvers on this host. If one forwards to \
              another, list its user in --exclude-users, or its queries will loop and time out"

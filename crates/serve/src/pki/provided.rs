@@ -72,8 +72,10 @@ impl ProvidedCa {
             .windows(2)
             .any(|pair| pair[0].verify_signature(Some(pair[1].public_key())).is_err())
         {
-            return Err(invalid("each certificate of a chain must be signed by the next one, and not with P-521, ECDSA with \
-                 SHA-512, or RSA-PSS with a salt that differs from its hash in length"));
+            return Err(invalid(
+                "each certificate of a chain must be signed by the next one, and not with P-521, ECDSA with \
+                 SHA-512, or RSA-PSS with a salt that differs from its hash in length",
+            ));
         }
         let key = parse_key(key).ok_or(InvalidCa::Key(
             "the Secret must contain an unencrypted PEM private key: ECDSA P-256, P-384, or RSA \
