@@ -94,6 +94,7 @@ pub struct DnsProxy {
     started_at: Instant,
     /// The names that the agent needs to get its table.
     control_planes: Vec<String>,
+    forward_capacity: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -147,6 +148,7 @@ impl DnsProxy {
             searches: Searches::default(),
             started_at: Instant::now(),
             control_planes: Vec::new(),
+            forward_capacity: forwards::CAPACITY,
         }
     }
 
@@ -159,10 +161,20 @@ impl DnsProxy {
         Self { control_planes: names.collect(), ..self }
     }
 
+    /// Lowers the limit on waiting queries, so that their sockets take at most about half of the process's `limit`.
+    #[must_use]
+    pub fn with_open_file_limit(self, limit: u64) -> Self {
+        // Each unit of capacity admits two queries, to up to three servers.
+        const FILES_PER_UNIT: u64 = 2 * 3;
+
+        let affordable = usize::try_from(limit / 2 / FILES_PER_UNIT).unwrap_or(usize::MAX);
+        Self { forward_capacity: affordable.clamp(1, forwards::CAPACITY), ..self }
+    }
+
     /// Serves both sockets until the future is dropped.
     pub async fn serve(self: Arc<Self>, sockets: Sockets) -> Infallible {
         tokio::select! {
-            never = self.serve_udp(Arc::new(sockets.udp), Forwards::new(forwards::CAPACITY)) => never,
+            never = self.serve_udp(Arc::new(sockets.udp), Forwards::new(self.forward_capacity)) => never,
             never = tcp::serve(sockets.tcp, self.clone()) => never,
         }
     }

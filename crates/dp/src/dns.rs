@@ -9,6 +9,7 @@ use higuma_dns::{DnsProxy, NameTable, QueryCounts, Resolver, Sockets};
 use higuma_model::printable;
 use higuma_serve::{LogRateLimiter, Metrics, Tasks};
 use rustix::net::netdevice::name_to_index;
+use rustix::process::{Resource, getrlimit};
 use tokio::sync::watch;
 
 use crate::health::is_listening;
@@ -106,7 +107,8 @@ pub(crate) fn start(
     let addresses = control_planes.iter().filter_map(|address| address.trim().rsplit_once(':'));
     let hosts = addresses.map(|(host, _port)| host.to_owned());
     let proxy = DnsProxy::new(names, resolver, counts, on_unknown).with_control_planes(hosts);
-    let proxy = Arc::new(proxy);
+    let open_files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let proxy = Arc::new(proxy.with_open_file_limit(open_files));
     let v6 = has_ipv6().then_some(IpAddr::from(Ipv6Addr::LOCALHOST));
     for ip in [Ipv4Addr::LOCALHOST.into()].into_iter().chain(v6) {
         let serve = proxy.clone().serve(bind(SocketAddr::new(ip, port))?);

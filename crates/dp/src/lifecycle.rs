@@ -117,6 +117,10 @@ pub async fn run_proxy(
     let pod_deletion = sidecar.kubelet.is_in_pod().then(|| signal(SignalKind::terminate()));
     let pod_deletion = pod_deletion.transpose().context("failed to handle SIGTERM")?;
 
+    if sidecar.dns_port.is_none() {
+        redirect::warn_if_redirected();
+    }
+
     let settings = Settings::new(&args, &document)?;
     let binary = Binary::find(args.envoy.as_deref()).await?;
     let listener = bind_diagnostics(&args, &settings).await?;

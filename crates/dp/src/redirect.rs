@@ -5,9 +5,9 @@
 
 mod args;
 mod conntrack;
-mod control_planes;
 mod host;
 mod inbounds;
+mod neighbors;
 pub(crate) mod pod;
 mod rules;
 mod stage;
@@ -57,7 +57,7 @@ impl InstallArgs {
     /// ID may belong to an application.
     fn with_packaged_user(&self) -> Self {
         let mut args = self.clone();
-        let user = control_planes::PACKAGED_USER;
+        let user = neighbors::PACKAGED_USER;
         let is_listed = args.exclude_users.iter().any(|listed| listed == user);
         if !is_listed && has_unit() && host::uid(user).is_ok() {
             args.exclude_users.push(user.to_owned());
@@ -146,7 +146,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     let excludes_users = !args.exclude_users.is_empty();
     let args = &args.with_packaged_user();
     let rules = args.rules()?;
-    let mut notes = control_planes::warnings(&rules);
+    let mut notes = neighbors::warnings(&rules);
     if rules.dns != DnsCapture::None && host::uses_nss_resolve() {
         notes.push(
             "warning: applications bypass DNS and will not resolve mesh names: remove `resolve \
@@ -485,6 +485,19 @@ pub(crate) async fn check(settings: &TransparentProxying, dns_port: u16) -> Resu
         );
     }
     Ok(())
+}
+
+/// Warns a proxy that is not transparent if one of another user is, and would thus get its connections.
+pub(crate) fn warn_if_redirected() {
+    let exempt = Stage::Serving.users().unwrap_or_default();
+    if let Some(uid) = exempt.first()
+        && !exempt.contains(&rustix::process::geteuid().as_raw())
+    {
+        tracing::warn!(
+            "this host has a transparent proxy, so calls through this proxy fail with mTLS or restricted \
+             passthrough: run it as user {uid}, and list its ports in --exclude-inbound-ports"
+        );
+    }
 }
 
 /// Returns whether the rules are installed and not on standby.

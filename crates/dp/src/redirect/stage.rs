@@ -3,6 +3,7 @@
 //! The agent announces its stage by binding a UDP socket to a loopback address. Like the rules, that socket belongs
 //! to the network namespace. The kernel lists it with its owner, until the agent exits for any reason.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::net::{Ipv4Addr, UdpSocket};
@@ -56,18 +57,23 @@ impl Stage {
     }
 
     pub(super) fn is_announced(self, uid: u32) -> io::Result<bool> {
+        Ok(self.users()?.contains(&uid))
+    }
+
+    /// Returns the users whose proxies are in this stage.
+    pub(super) fn users(self) -> io::Result<BTreeSet<u32>> {
         let address = format!("{:08X}:", u32::from_ne_bytes(self.address().octets()));
+        let mut users = BTreeSet::new();
         for line in BufReader::new(File::open(SOCKET_TABLE)?).lines() {
             let line = line?;
             let columns = Vec::from_iter(line.split_whitespace());
             if let [_, local, _, _, _, _, _, owner, ..] = columns[..]
                 && local.starts_with(&address)
-                && owner.parse() == Ok(uid)
             {
-                return Ok(true);
+                users.extend(owner.parse::<u32>());
             }
         }
-        Ok(false)
+        Ok(users)
     }
 }
 

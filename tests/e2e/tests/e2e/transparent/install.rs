@@ -1,9 +1,11 @@
 //! `higuma install transparent-proxy` on a host without a proxy, where redirected connections fail.
 
 use std::net::Ipv4Addr;
+use std::process::Stdio;
 
 use higuma_e2e::*;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::time::timeout;
 
 use super::instance;
 use crate::support::{ExecExt as _, assert_omits, wait_eq, wait_output};
@@ -125,6 +127,37 @@ async fn warns_about_what_the_rules_would_break() -> Result<()> {
     lab.set_resolv_conf("vm", &format!("nameserver 127.0.0.1\n{remote}"))?;
     assert_omits(&warnings("vm", "").await?, RESOLVER);
     lab.finish()
+}
+
+#[tokio::test]
+async fn warns_about_a_second_proxy_in_either_order() -> Result<()> {
+    const NEIGHBOR: &str = "another proxy runs on this host";
+
+    require!(Namespaces, Binary("nft"));
+    let topology = Topology::new()
+        .zone("solo", 1)
+        .workload("solo", Workload::new("plain"))
+        .workload("solo", Workload::new("joined").transparent());
+    let lab = Lab::namespaces(topology).await?;
+
+    let dry_run = format!("{INSTALL} --dry-run");
+    let warned = lab.cli_on("plain", &dry_run).ok().await?;
+    warned.assert_stderr(NEIGHBOR);
+    warned.assert_stderr("first run it as user 5678, and add --exclude-inbound-ports");
+    assert_omits(&lab.cli_on("joined", &dry_run).ok().await?.stderr, NEIGHBOR);
+
+    // It warns before it finds that its address belongs to another host.
+    let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", lab.pid("plain-dp")?))?;
+    let mut arguments = arguments.split_terminator('\0');
+    let second = lab.exec("joined", arguments.next().context("no program")?).args(arguments);
+    let mut second = second.into_command()?.stderr(Stdio::piped()).spawn()?;
+    let mut log = BufReader::new(second.stderr.take().context("no log")?).lines();
+    loop {
+        let line = timeout(HANG_TIMEOUT, log.next_line()).await??.context("no warning")?;
+        if line.contains("this host has a transparent proxy") {
+            return Ok(());
+        }
+    }
 }
 
 #[tokio::test]
