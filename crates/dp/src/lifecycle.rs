@@ -118,7 +118,7 @@ pub async fn run_proxy(
     let pod_deletion = pod_deletion.transpose().context("failed to handle SIGTERM")?;
 
     if sidecar.dns_port.is_none() {
-        redirect::warn_if_redirected();
+        redirect::warn_if_redirected(&listeners(&document)).await;
     }
 
     let settings = Settings::new(&args, &document)?;
@@ -129,6 +129,7 @@ pub async fn run_proxy(
     let ports =
         Ports::acquire(listeners(&document).into_iter().chain(vip_listener).collect()).await?;
     let ports = ports.except_redirected(&document);
+    ports.claim_applications(&document).await?;
     // A sidecar may be started before its mesh exists, so its start must not wait for Envoy.
     if document.kind != Kind::ZoneEgress {
         listen::notify_ready();

@@ -91,6 +91,12 @@ pub(crate) enum PortError {
          port or address{}", address.port(), address.ip(), flag_hint(.field)
     )]
     Process { address: SocketAddr, field: String },
+    #[error(
+        "another sidecar on this host serves the application at {address}, and the transparent one \
+         would intercept the other's calls to it: stop that sidecar, or set `serviceAddress: \
+         127.0.0.1` in the one that is not transparent"
+    )]
+    Application { address: SocketAddr },
 }
 
 /// Names the flag that sets `field` in a generated Dataplane.
@@ -111,6 +117,8 @@ pub(crate) struct Ports {
     /// The ports of inbounds that Envoy does not bind, because it gets their connections by
     /// redirection.
     redirected: Vec<u16>,
+    /// See [`Self::claim_applications`].
+    applications: Mutex<Vec<ClaimSocket>>,
 }
 
 #[derive(Debug)]
@@ -148,7 +156,11 @@ impl Ports {
                 sleep(POLL_INTERVAL).await;
             }
         }
-        Ok(Self { claims: Mutex::new(claims), redirected: Vec::new() })
+        Ok(Self {
+            claims: Mutex::new(claims),
+            redirected: Vec::new(),
+            applications: Mutex::default(),
+        })
     }
 
     /// Excludes the inbounds of a transparent proxy from [`Self::claim_listener`].
@@ -156,6 +168,44 @@ impl Ports {
         let networking = document.dataplane().unwrap_or_default().networking;
         let inbounds = networking.inbound.iter().filter(|_| networking.transparent().is_some());
         Self { redirected: inbounds.map(|inbound| inbound.port).collect(), ..self }
+    }
+
+    /// Keeps a transparent sidecar and an ordinary one of the same user from serving one application. The rules send that
+    /// user's connections to an inbound's address through the inbound, and strict mTLS rejects the ordinary one's.
+    ///
+    /// # Errors
+    /// Fails if a sidecar of the other kind is running for one of the applications.
+    pub(crate) async fn claim_applications(
+        &self,
+        document: &ProxyDocument,
+    ) -> Result<(), PortError> {
+        let networking = document.dataplane().unwrap_or_default().networking;
+        let is_transparent = networking.transparent().is_some();
+        let uid = rustix::process::geteuid().as_raw();
+        let (redirected, called) = (format!(" redirected {uid}"), format!(" called {uid}"));
+        let (own, other) = if is_transparent { (redirected, called) } else { (called, redirected) };
+
+        for inbound in &networking.inbound {
+            let mut hosts = vec![&inbound.address, &networking.address];
+            let mut port = inbound.port;
+            if !is_transparent {
+                hosts.insert(0, &inbound.service_address);
+                port = inbound.application_port();
+            }
+            let mut addresses = hosts.into_iter().filter_map(|host| host.parse::<IpAddr>().ok());
+            let Some(ip) = addresses.find(|ip| !ip.is_unspecified()) else { continue };
+            if ip.is_loopback() {
+                continue;
+            }
+
+            let address = SocketAddr::new(ip, port);
+            if is_held_by(address, &other, uid).await {
+                return Err(PortError::Application { address });
+            }
+            // Several ordinary sidecars may serve it.
+            lock(&self.applications).extend(claim(address, &own));
+        }
+        Ok(())
     }
 
     /// Claims the port of an Envoy listener that the control plane adds, such as the metrics listener.
@@ -188,6 +238,7 @@ impl Ports {
 
     /// Lets a successor claim the ports while this proxy's Envoy drains.
     pub(crate) fn drain(&self) {
+        lock(&self.applications).clear();
         for entry in lock(&self.claims).iter_mut() {
             entry.socket = claim(entry.address, DRAINING_SUFFIX);
         }
@@ -260,14 +311,13 @@ pub(crate) fn is_claimed(address: SocketAddr) -> bool {
 ///
 /// Each call queues a connection at the claim, so use [`is_claimed`] for periodic checks.
 pub(crate) async fn is_claimed_by(address: SocketAddr, uid: u32) -> bool {
-    for state in ["", DRAINING_SUFFIX] {
-        let name = socket_name("proxy", address, state).into();
-        let Ok(stream) = UnixStream::connect_addr(&name).await else { continue };
-        if stream.peer_cred().is_ok_and(|owner| owner.uid() == uid) {
-            return true;
-        }
-    }
-    false
+    is_held_by(address, "", uid).await || is_held_by(address, DRAINING_SUFFIX, uid).await
+}
+
+async fn is_held_by(address: SocketAddr, state: &str, uid: u32) -> bool {
+    let name = socket_name("proxy", address, state).into();
+    let Ok(stream) = UnixStream::connect_addr(&name).await else { return false };
+    stream.peer_cred().is_ok_and(|owner| owner.uid() == uid)
 }
 
 /// Returns whether anything but a draining proxy uses `address`.
@@ -294,6 +344,36 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[tokio::test]
+    async fn transparent_and_ordinary_sidecar_do_not_share_an_application() {
+        let port = free_addr().port();
+        let start = async |inbound: serde_json::Value, transparent: serde_json::Value| {
+            let networking = json!({"address": "192.0.2.1", "inbound": [inbound],
+                "transparentProxying": transparent});
+            let value = json!({"type": "Dataplane", "name": "a", "networking": networking});
+            let (mesh, name) = ("default".to_owned(), "a".to_owned());
+            let document = ProxyDocument { kind: Kind::Dataplane, mesh, name, value };
+            let ports = Ports::acquire(Vec::new()).await?;
+            ports.claim_applications(&document).await.map(|()| ports)
+        };
+        let redirects = json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
+        let transparent = || start(json!({"port": port}), redirects.clone());
+        let ordinary = |service_address: &str| {
+            let inbound =
+                json!({"port": 1, "servicePort": port, "serviceAddress": service_address});
+            start(inbound, json!(null))
+        };
+
+        let first = ordinary("").await.unwrap();
+        ordinary("").await.unwrap();
+        assert!(matches!(transparent().await, Err(PortError::Application { .. })));
+
+        first.drain();
+        let _successor = transparent().await.unwrap();
+        assert!(matches!(ordinary("").await, Err(PortError::Application { .. })));
+        ordinary("127.0.0.1").await.unwrap();
+    }
 
     fn single_listener(address: SocketAddr) -> Vec<Listener> {
         vec![Listener { address, field: "networking.inbound[0].port".to_owned() }]

@@ -29,6 +29,7 @@ use tokio::sync::watch;
 use crate::dns;
 use crate::health::{is_listening, is_own_address};
 use crate::outbounds::{Change, RouteType, route};
+use crate::ports::Listener;
 use args::PortRange;
 pub use args::{InstallArgs, UninstallArgs};
 pub(crate) use inbounds::Inbounds;
@@ -487,16 +488,26 @@ pub(crate) async fn check(settings: &TransparentProxying, dns_port: u16) -> Resu
     Ok(())
 }
 
-/// Warns a proxy that is not transparent if one of another user is, and would thus get its connections.
-pub(crate) fn warn_if_redirected() {
+/// Warns a proxy that is not transparent if another one on its host is, and would get its connections.
+pub(crate) async fn warn_if_redirected(listeners: &[Listener]) {
     let exempt = Stage::Serving.users().unwrap_or_default();
-    if let Some(uid) = exempt.first()
-        && !exempt.contains(&rustix::process::geteuid().as_raw())
-    {
+    let Some(uid) = exempt.first() else { return };
+    if !exempt.contains(&rustix::process::geteuid().as_raw()) {
         tracing::warn!(
             "this host has a transparent proxy, so calls through this proxy fail with mTLS or restricted \
              passthrough: run it as user {uid}, and list its ports in --exclude-inbound-ports"
         );
+        return;
+    }
+
+    for Listener { address, .. } in listeners {
+        if !address.ip().is_loopback() && find_bypass(address.port()).await.is_none() {
+            tracing::warn!(
+                "this host has a transparent proxy, so strict mTLS closes port {}: run `higuma install \
+                 transparent-proxy` again, and list it in --exclude-inbound-ports",
+                address.port()
+            );
+        }
     }
 }
 
