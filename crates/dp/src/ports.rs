@@ -348,7 +348,8 @@ mod tests {
     #[tokio::test]
     async fn transparent_and_ordinary_sidecar_do_not_share_an_application() {
         let port = free_addr().port();
-        let start = async |inbound: serde_json::Value, transparent: serde_json::Value| {
+        let start = async |mut inbound: serde_json::Value, transparent: serde_json::Value| {
+            inbound["tags"] = json!({"kuma.io/service": "a"});
             let networking = json!({"address": "192.0.2.1", "inbound": [inbound],
                 "transparentProxying": transparent});
             let value = json!({"type": "Dataplane", "name": "a", "networking": networking});
