@@ -98,6 +98,8 @@ pub(crate) struct References {
     pub(crate) is_placeholder: bool,
     /// Whether this is a cluster that Envoy acknowledges only after its first health checks.
     pub(crate) has_health_check: bool,
+    /// Whether this is a cluster that uses the mesh's mTLS.
+    pub(crate) has_mtls: bool,
     /// Whether a patch has changed or added it, so that Envoy may well reject it.
     pub(crate) is_patched: bool,
     /// For a cluster of an ingress or an egress, its mesh.

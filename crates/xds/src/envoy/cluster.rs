@@ -100,6 +100,7 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
 
     let refs = References {
         has_health_check: plan.health_check.is_some(),
+        has_mtls: plan.tls.is_some(),
         mesh: plan.mesh.clone(),
         ..References::default()
     };

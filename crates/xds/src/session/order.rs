@@ -50,6 +50,8 @@ pub(super) fn next_update(session: &mut Session, kind: ResourceType) -> Update {
     let mut pending: Vec<NamedResource> = subscription.pending().collect();
     if kind == ResourceType::Cluster {
         hold_external_servers(session, &mut pending);
+    } else if kind == ResourceType::Endpoints {
+        hold_endpoints_until_mtls(session, &mut pending);
     }
     let readiness = |resource: &NamedResource| match readiness(session, &resource.1) {
         Readiness::Ready if kind == ResourceType::Listener && awaits_rules(session, resource) => {
@@ -177,6 +179,31 @@ fn hold_external_servers(session: &Session, pending: &mut Vec<NamedResource>) {
     if pending.iter().any(is_changed) && !are_listeners_warm(session) {
         pending.retain(|cluster| !is_changed(cluster));
     }
+}
+
+/// Keeps the endpoints of a cluster that is changing to mTLS as they are, until the client has acknowledged it.
+///
+/// The new ones include the ingresses of other zones. Envoy would also give those to the plaintext cluster, which stays
+/// in use while its successor warms. That needs endpoints, so it gets the previous ones.
+fn hold_endpoints_until_mtls(session: &Session, pending: &mut Vec<NamedResource>) {
+    let clusters = session.subscription(ResourceType::Cluster);
+    let endpoints = session.subscription(ResourceType::Endpoints);
+    let is_gaining_mtls = |name: &str| {
+        let Some(desired) = clusters.table().get(name) else { return false };
+        desired.refs().has_mtls
+            && clusters.table().acked_content(name).is_some_and(|current| !current.refs().has_mtls)
+            && !clusters.has_rejected(name, desired.version())
+    };
+
+    pending.retain_mut(|(name, encoded)| {
+        if is_gaining_mtls(name)
+            && let Some(previous) = endpoints.table().acked_content(name)
+        {
+            *encoded = previous.clone();
+            return endpoints.is_marked_for_resend(name);
+        }
+        true
+    });
 }
 
 /// Returns whether the client has accepted or rejected every resource of a type that can be sent.

@@ -406,6 +406,10 @@ impl Subscription {
         true
     }
 
+    pub(super) fn is_marked_for_resend(&self, name: &str) -> bool {
+        self.resend.contains(name)
+    }
+
     /// Forces these resources to be sent, either now or when the client subscribes to them.
     pub(super) fn mark_for_resend(&mut self, names: Vec<Arc<str>>) {
         let needs_resend = |name: &Arc<str>| {

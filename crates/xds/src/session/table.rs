@@ -173,6 +173,14 @@ impl Table {
         }
     }
 
+    /// Returns the resource that the client has, if its content is known.
+    pub(super) fn acked_content(&self, name: &str) -> Option<&Arc<Encoded>> {
+        match self.entry(name) {
+            Some(entry) if entry.acked => Some(&entry.encoded),
+            _ => self.other_acked.get(name).and_then(ClientState::encoded),
+        }
+    }
+
     /// Returns the client's resources with their versions and, if known, their content.
     pub(super) fn acked(&self) -> impl Iterator<Item = (&Arc<str>, &str, Option<&Arc<Encoded>>)> {
         let entries = self.desired.iter().filter(|entry| entry.acked);

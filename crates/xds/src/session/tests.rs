@@ -188,6 +188,34 @@ fn initial_sync() {
 }
 
 #[test]
+fn plaintext_cluster_never_gets_the_endpoints_that_need_mtls() {
+    let plaintext = config("a", "l>a", "");
+    let mut session = synced_session(&plaintext);
+
+    let mut secured = plaintext.clone();
+    let cluster = message!(Cluster { name: "a".into(), alt_stat_name: "mtls".into() });
+    let refs = References { has_mtls: true, ..References::default() };
+    secured.clusters.insert("a".into(), Encoded::new(cluster, refs));
+    let with_ingress = message!(ClusterLoadAssignment {
+        cluster_name: "a".into(),
+        endpoints: vec![Default::default()],
+    });
+    secured.endpoints.insert("a".into(), Encoded::new(with_ingress, References::default()));
+
+    let warming = session.on_config(secured.clone(), at_version(2));
+    assert_eq!(summarize(&warming), ["Cluster +a", "Endpoints +a"]);
+    assert_eq!(warming[1].resources[0].version, plaintext.endpoints["a"].version());
+    assert_eq!(summarize(&session.request(ack(&warming[1]))), [""; 0]);
+
+    let warm = session.request(ack(&warming[0]));
+    assert_eq!(summarize(&warm), ["Endpoints +a"]);
+    assert_eq!(warm[0].resources[0].version, secured.endpoints["a"].version());
+    assert_eq!(session.acked_version(), Some(at_version(1)));
+    session.request(ack(&warm[0]));
+    assert_eq!(session.acked_version(), Some(at_version(2)));
+}
+
+#[test]
 fn listeners_are_warm_after_the_responses_to_their_routes_and_secrets() {
     let mut config = config("", "l>/r", "r");
     config.secrets = secrets(&["identity"]);
