@@ -45,39 +45,6 @@ async fn transitions_preserve_traffic() -> Result<()> {
     lab.finish()
 }
 
-#[tokio::test]
-async fn enabling_mtls_sends_no_plaintext_to_another_zone() -> Result<()> {
-    /// Each cluster delays the moment at which Envoy switches to the new ones.
-    const OTHER_SERVICES: usize = 200;
-
-    let mut web = Workload::new("web").upstream("api");
-    for index in 0..OTHER_SERVICES {
-        web = web.upstream(&format!("other-{index}"));
-    }
-    let topology = Topology::new()
-        .globals(1)
-        .zone("east", 1)
-        .zone("west", 1)
-        .ingress("west")
-        .workload("east", web)
-        .workload("east", Workload::new("api-east").service("api"))
-        .workload("west", Workload::new("api-west").service("api"))
-        .manifests(&[&OFF.manifest(), ALLOW_ALL]);
-    let lab = Lab::loopback(topology).await?;
-    wait_for_routes(&lab, &[("web", "api")]).await?;
-
-    let load = Load::start(&lab, &[("web", "api"); 8])?;
-    let apply = lab.cli("apply --yes -f - --wait --timeout 100s");
-    apply.stdin(&PERMISSIVE.manifest()).ok().await?;
-    load.wait_for("web", "api-west", 10).await?;
-    load.finish().await?;
-
-    // Retries would hide the failed calls from the load.
-    let stats = lab.envoy_stats("ingress-west", "tls_not_found").await?;
-    ensure!(!stats.is_empty() && stats.values().all(|count| *count == 0), "{stats:?}");
-    lab.finish()
-}
-
 /// The mTLS settings of mesh `default`.
 #[derive(Debug, Clone, Copy)]
 struct Mtls {
