@@ -184,7 +184,7 @@ fn hold_external_servers(session: &Session, pending: &mut Vec<NamedResource>) {
 /// Keeps the endpoints of a cluster that is changing to mTLS as they are, until the client has acknowledged it.
 ///
 /// The new ones include the ingresses of other zones. Envoy would also give those to the plaintext cluster, which stays
-/// in use while its successor warms. That needs endpoints, so it gets the previous ones.
+/// active while the updated cluster warms. Warming requires an EDS response, so the previous endpoints are sent again.
 fn hold_endpoints_until_mtls(session: &Session, pending: &mut Vec<NamedResource>) {
     let clusters = session.subscription(ResourceType::Cluster);
     let endpoints = session.subscription(ResourceType::Endpoints);
