@@ -211,6 +211,22 @@ async fn restore_saved(lab: &Lab) -> Result<()> {
     lab.start("global").await
 }
 
+/// Waits until `zone` syncs from the restored global control plane.
+///
+/// A zone is `Online` as soon as it connects, which is before it has compared its policies with the
+/// restored ones. A policy that changes in between keeps it fenced.
+async fn wait_resumed(lab: &Lab, zone: &str) -> Result<()> {
+    eventually(&format!("{zone} syncs from the restored cluster"), || async {
+        let global = lab.cli("inspect cluster").json().await?;
+        let sync = lab.rest(zone)?.get("/_kds").await?.ok()?.json()?;
+
+        ensure!(sync["state"] == "Synced", "{sync}");
+        ensure!(sync["followed"]["cluster"] == global["clusterId"], "{sync}");
+        Ok(())
+    })
+    .await
+}
+
 #[tokio::test]
 async fn revocation_after_restore_rejects_ca_issued_since_backup() -> Result<()> {
     let topology = two_zones(3)
@@ -230,7 +246,7 @@ async fn revocation_after_restore_rejects_ca_issued_since_backup() -> Result<()>
     // The proxy in west keeps a certificate from a CA that the restored global never issued.
     lab.kill("remote-west").await?;
     restore_saved(&lab).await?;
-    wait_zone(&lab, "east", "Online").await?;
+    wait_resumed(&lab, "east").await?;
     wait_for_routes(&lab, &[("web", "billing")]).await?;
     eventually("west is revoked", || lab.cli("zone revoke west --wait").ok()).await?;
 
@@ -262,7 +278,7 @@ async fn disabling_zone_removes_its_retained_ingress() -> Result<()> {
 
     lab.kill("remote-west").await?;
     restore_saved(&lab).await?;
-    wait_zone(&lab, "east", "Online").await?;
+    wait_resumed(&lab, "east").await?;
     wait_for_routes(&lab, &[("web", "billing")]).await?;
 
     apply(&lab, "type: Zone\nname: west\nenabled: false", "--yes --wait").ok().await?;
