@@ -45,6 +45,44 @@ async fn transitions_preserve_traffic() -> Result<()> {
     lab.finish()
 }
 
+#[tokio::test]
+async fn enabling_mtls_sends_no_plaintext_to_another_zone() -> Result<()> {
+    /// Each cluster prolongs the time in which Envoy uses the plaintext ones.
+    const OTHER_SERVICES: usize = 100;
+
+    let mut upstreams = vec!["backend".to_owned()];
+    for index in 0..OTHER_SERVICES {
+        upstreams.push(format!("other-{index}"));
+    }
+    let upstreams: Vec<&str> = upstreams.iter().map(String::as_str).collect();
+
+    // A proxy without inbounds requests its first certificate only when its clusters need one, and
+    // they keep warming until it arrives.
+    let client = manifest::gateway("web", &upstreams);
+    let topology = Topology::new()
+        .globals(1)
+        .zone("east", 1)
+        .zone("west", 1)
+        .ingress("west")
+        .workload("east", client)
+        .workload("east", Workload::new("backend-v1").service("backend"))
+        .workload("west", Workload::new("backend-v2").service("backend"))
+        .manifests(&[&OFF.manifest(), ALLOW_ALL]);
+    let lab = Lab::loopback(topology).await?;
+    wait_for_routes(&lab, &[("web", "backend")]).await?;
+
+    let load = Load::start(&lab, &[("web", "backend"); 8])?;
+    PERMISSIVE.apply(&lab).await?;
+    load.wait_for("web", "backend-v2", 10).await?;
+    load.finish().await?;
+
+    // Retries would hide the failed calls from the load.
+    let stats = lab.envoy_stats("ingress-west", "tls_not_found").await?;
+    ensure!(!stats.is_empty(), "the ingress has no TLS inspector");
+    ensure!(stats.values().all(|count| *count == 0), "{stats:?}");
+    lab.finish()
+}
+
 /// The mTLS settings of mesh `default`.
 #[derive(Debug, Clone, Copy)]
 struct Mtls {
