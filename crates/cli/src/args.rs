@@ -13,7 +13,7 @@ mod token;
 mod wait;
 mod zone;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
@@ -285,16 +285,28 @@ pub(crate) enum UninstallCommand {
 
 /// Returns the definitions of all commands.
 pub(crate) fn command() -> clap::Command {
-    without_empty_variables(help::with_groups(crate::config_file::with_flag(Arguments::command())))
+    let command = crate::config_file::with_flag(Arguments::command());
+    without_ignored_variables(help::with_groups(command))
 }
 
-/// Makes an empty environment variable count as unset.
-fn without_empty_variables(command: clap::Command) -> clap::Command {
-    let unset = |arg: clap::Arg| match arg.get_env().and_then(std::env::var_os) {
-        Some(value) if value.is_empty() => arg.env(None),
-        _ => arg,
+/// Makes an environment variable count as unset if it is empty or a Kubernetes service link.
+fn without_ignored_variables(command: clap::Command) -> clap::Command {
+    let unset = |arg: clap::Arg| {
+        let Some(name) = arg.get_env() else { return arg };
+        let Some(value) = std::env::var_os(name) else { return arg };
+
+        if value.is_empty() || is_service_link(name, &value) { arg.env(None) } else { arg }
     };
-    command.mut_args(unset).mut_subcommands(without_empty_variables)
+    command.mut_args(unset).mut_subcommands(without_ignored_variables)
+}
+
+/// Returns whether a variable is one that the kubelet sets in every container for each Service of
+/// its namespace, such as `HIGUMA_DNS_PORT=udp://10.96.0.7:53` for a Service named `higuma-dns`.
+fn is_service_link(name: &OsStr, value: &OsStr) -> bool {
+    let value = value.to_string_lossy();
+    let Some((protocol, _)) = value.split_once("://") else { return false };
+
+    name.to_string_lossy().ends_with("_PORT") && matches!(protocol, "tcp" | "udp" | "sctp")
 }
 
 /// Moves the client flags that precede the command behind it, as in `higuma --mesh shop get mtp`.

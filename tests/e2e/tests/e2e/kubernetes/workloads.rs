@@ -54,9 +54,11 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     (public["spec"]["type"], public["spec"]["ports"][0]["nodePort"]) =
         ("NodePort".into(), 30_080.into());
     let public = [public];
+    // The kubelet gives every container a variable for it, with the name of a sidecar's setting.
+    let namesake = [service("higuma-dns")];
     tokio::try_join!(
         deploy_api(cluster),
-        cluster.deploy("shop", &web, &[]),
+        cluster.deploy("shop", &web, &namesake),
         cluster.deploy("shop", &gateway, &public)
     )?;
     check_discovery(cluster).await?;
