@@ -209,6 +209,9 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     host::check_privileges()?;
     host::check_no_kuma_rules()?;
     host::check_vips_are_unused()?;
+    if rules.platform == Platform::Host {
+        host::check_syn_cookies()?;
+    }
     if args.standby && host::redirects_traffic() {
         let output = "transparent proxy is already installed, so nothing was changed".to_owned();
         return Ok(Outcome { output, notes });

@@ -180,6 +180,16 @@ pub(super) fn check_vips_are_unused() -> Result<()> {
     Ok(())
 }
 
+/// Fails if the kernel answers every SYN with a cookie, which the rules would drop on the proxy's ports.
+pub(super) fn check_syn_cookies() -> Result<()> {
+    ensure!(
+        read("/proc/sys/net/ipv4/tcp_syncookies").trim() != "2",
+        "this host always uses SYN cookies, with which the rules cannot tell the proxy from another \
+         user: set net.ipv4.tcp_syncookies to 1. Nothing was changed"
+    );
+    Ok(())
+}
+
 /// Fails if Kuma's rules are installed.
 pub(super) fn check_no_kuma_rules() -> Result<()> {
     let rules = ruleset()?;

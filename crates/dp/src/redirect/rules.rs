@@ -639,9 +639,10 @@ impl Rules {
         let Self { proxy_uid: uid, inbound_port, outbound_port, dns_port, .. } = self;
         let ports = format!("{{ {inbound_port}, {outbound_port}, {dns_port} }}");
         let (direct, reject) = ("ct status & dnat == 0", "reject with tcp reset");
+        let is_reply = "ct status dnat ct direction reply";
         let mut rules = vec![
             format!("meta skuid {uid} fib daddr type local tcp dport {ports} {direct} {reject}"),
-            format!("meta skuid != {uid} th sport {ports} ct status dnat ct direction reply drop"),
+            format!("meta skuid != {uid} th sport {ports} {is_reply} drop"),
         ];
 
         let probe = format!("meta skuid {uid} ip daddr {INBOUND_PROBE_ADDRESS} meta l4proto tcp");
@@ -651,6 +652,14 @@ impl Rules {
             rules.push(format!("{probe} drop"));
         }
         rules.push(format!("ip daddr {VIPS} meta l4proto tcp {reject}"));
+
+        // A SYN cookie belongs to no socket, so it could come from any user's listener. A pod has no other users.
+        if self.platform == Platform::Host {
+            rules.push(format!("meta skuid {uid} return"));
+            rules.push(format!(
+                "tcp flags & (syn | ack) == syn | ack tcp sport {ports} {is_reply} drop"
+            ));
+        }
         rules
     }
 }

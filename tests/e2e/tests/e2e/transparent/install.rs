@@ -233,6 +233,28 @@ async fn redirection_cannot_be_bypassed_or_intercepted() -> Result<()> {
     lab.finish()
 }
 
+/// A listener with a full queue answers with SYN cookies, which have no owner.
+#[tokio::test]
+async fn syn_cookies_do_not_let_another_user_intercept_connections() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("curl"));
+    let lab = hosts().await?;
+    lab.cli_on("vm", INSTALL).ok().await?;
+    let always_use_cookies = "echo 2 >/proc/sys/net/ipv4/tcp_syncookies";
+    lab.exec("vm", "sh").args(["-c", always_use_cookies]).ok().await?;
+
+    let _outbound_impostor = lab.local("vm", 15_001)?.listen()?;
+    let _inbound_impostor = lab.endpoint("vm", "vm", 15_006)?.listen()?;
+    let vm = lab.address("vm")?.to_string();
+    for (client, server) in [("vm", "240.1.2.3"), ("peer", &vm)] {
+        let call = curl(&lab, client, server).args(["--connect-timeout", "1", "--verbose"]);
+        let output = call.run().await?;
+        ensure!(output.stderr.contains("Trying") && !output.stderr.contains("> GET"), "{output}");
+    }
+
+    lab.cli_on("vm", INSTALL).fails(1, "set net.ipv4.tcp_syncookies to 1").await?;
+    lab.finish()
+}
+
 /// Connects from a fixed port, and forgets the connection as in a power failure.
 const FORGETFUL_CLIENT: &str = r#"
 import socket, sys
