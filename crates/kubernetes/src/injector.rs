@@ -7,6 +7,7 @@ mod limits;
 pub(crate) mod pod;
 pub(crate) mod probes;
 mod quota;
+mod reinvocation;
 mod revert;
 
 use std::net::{Ipv6Addr, SocketAddr};
@@ -134,6 +135,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         let injector = Arc::new(Injector { client, placement, sidecar: args.sidecar, ca });
         let routes = Router::new()
             .route("/inject", post(inject))
+            .route("/update-injection", post(update_injection))
             .route("/validate", post(validate))
             .route("/labels", post(increment_generation))
             .route("/allowed-services", post(deny_service_names))
@@ -193,6 +195,62 @@ impl Injector {
         Ok(Namespace::parse(namespace.context("failed to get the namespace")?).unwrap_or_default())
     }
 
+    /// Gathers what the injection of a pod depends on.
+    async fn injection<'a>(
+        &'a self,
+        request: &'a Request,
+        pod: &Value,
+    ) -> anyhow::Result<Injection<'a>> {
+        ensure!(pod["spec"].is_object(), "the review has no pod");
+
+        let control_plane =
+            format!("{CONTROL_PLANE_SERVICE}.{}.svc:5678", self.placement.namespace);
+        let mut control_plane_ip = None;
+        if pod::has_own_resolver(pod) {
+            let addresses = tokio::net::lookup_host(&control_plane).await;
+            let mut addresses = addresses.context("failed to resolve the control plane")?;
+            control_plane_ip = addresses.next().map(|address| address.ip());
+        }
+
+        let namespace = request.namespace.as_deref().unwrap_or_default();
+        let mesh = self.namespace(namespace).await?.mesh;
+        let patches = self.container_patches(pod).await?;
+        Ok(Injection {
+            settings: &self.sidecar,
+            namespace,
+            mesh,
+            control_plane,
+            control_plane_ip,
+            ca: self.ca.borrow().clone(),
+            patches,
+            // The API server makes it a random UUID.
+            secret: &request.uid,
+        })
+    }
+
+    /// Returns the ContainerPatches that a pod names.
+    async fn container_patches(&self, pod: &Value) -> anyhow::Result<Vec<Value>> {
+        let names: Vec<_> =
+            split(text(&pod["metadata"]["annotations"][CONTAINER_PATCHES])).collect();
+        ensure!(
+            names.len() <= MAX_PATCHES,
+            "{CONTAINER_PATCHES}: at most {MAX_PATCHES} are allowed"
+        );
+
+        let kind = Type::custom(crd::CONTAINER_PATCH.0, crd::CONTAINER_PATCH.1);
+        let home = &self.placement.namespace;
+        let mut patches = Vec::new();
+        for name in names {
+            // The name becomes part of a URL.
+            let is_name = name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-.".contains(&c));
+            let patch = if is_name { kind.get(&self.client, home, name).await? } else { None };
+            patches.push(
+                patch.with_context(|| format!("namespace {home} has no ContainerPatch {name}"))?,
+            );
+        }
+        Ok(patches)
+    }
+
     /// Returns a warning if a resource names no mesh, while the pods of its namespace are not in the default one.
     async fn check_implied_mesh(&self, namespace: &str, object: &Value) -> Option<String> {
         let names_mesh = object["metadata"]["labels"][labels::MESH].is_string();
@@ -213,55 +271,28 @@ impl Injector {
 
 async fn inject(State(injector): State<Arc<Injector>>, review: Review) -> Review {
     respond(review, async |request, pod| {
-        let Injector { client, placement, sidecar, ca } = &*injector;
-        let namespace = request.namespace.as_deref().unwrap_or_default();
-        let names: Vec<_> =
-            split(text(&pod["metadata"]["annotations"][CONTAINER_PATCHES])).collect();
-        ensure!(
-            names.len() <= MAX_PATCHES,
-            "{CONTAINER_PATCHES}: at most {MAX_PATCHES} are allowed"
-        );
-        let (of, home) =
-            (Type::custom(crd::CONTAINER_PATCH.0, crd::CONTAINER_PATCH.1), &placement.namespace);
-        let mut patches = Vec::new();
-        for name in names {
-            // The name becomes part of a URL.
-            let is_name = name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-.".contains(&c));
-            let patch = if is_name { of.get(client, home, name).await? } else { None };
-            patches.push(
-                patch.with_context(|| format!("namespace {home} has no ContainerPatch {name}"))?,
-            );
-        }
-
-        let control_plane = format!("{CONTROL_PLANE_SERVICE}.{home}.svc:5678");
-        let mut control_plane_ip = None;
-        if pod::has_own_resolver(&pod) {
-            let addresses = tokio::net::lookup_host(&control_plane).await;
-            let mut addresses = addresses.context("failed to resolve the control plane")?;
-            control_plane_ip = addresses.next().map(|address| address.ip());
-        }
-
-        let injection = Injection {
-            settings: sidecar,
-            namespace,
-            mesh: injector.namespace(namespace).await?.mesh,
-            control_plane,
-            control_plane_ip,
-            ca: ca.borrow().clone(),
-            patches,
-            // The API server makes it a random UUID.
-            secret: &request.uid,
-        };
-        ensure!(pod["spec"].is_object(), "the review has no pod");
-
+        let injection = injector.injection(request, &pod).await?;
         let (mut injected, mut warnings) = injection.apply(&pod)?;
-        let limits = &sidecar.quota_limits;
-        if let Err(error) = quota::adapt_resources(client, namespace, limits, &mut injected).await {
+
+        let limits = &injector.sidecar.quota_limits;
+        let adapted =
+            quota::adapt_resources(&injector.client, injection.namespace, limits, &mut injected);
+        if let Err(error) = adapted.await {
             warnings
                 .push(format!("the sidecar may lack the limits that a quota requires: {error}"));
         }
 
         Ok((replace_changed_fields(&pod, &injected), warnings))
+    })
+    .await
+}
+
+/// The API server calls it after [`inject`], and again if another webhook has changed the pod since then.
+async fn update_injection(State(injector): State<Arc<Injector>>, review: Review) -> Review {
+    respond(review, async |request, pod| {
+        let injection = injector.injection(request, &pod).await?;
+        let (updated, warnings) = injection.update(&pod)?;
+        Ok((replace_changed_fields(&pod, &updated), warnings))
     })
     .await
 }

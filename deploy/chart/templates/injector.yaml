@@ -183,6 +183,19 @@ webhooks:
         - {key: kuma.io/sidecar-injection, operator: NotIn, values: [enabled, "true"]}
     objectSelector:
       matchExpressions: [{key: kuma.io/sidecar-injection, operator: In, values: [enabled, "true"]}]
+  # Webhooks whose configurations sort after this one can add containers, probes and annotations to an injected pod.
+  - name: updates.higuma.io
+    {{- template "higuma.webhook" }}
+    failurePolicy: {{ .Values.injector.failurePolicy }}
+    reinvocationPolicy: IfNeeded
+    clientConfig: {service: {name: higuma-injector, namespace: {{ $namespace }}, path: /update-injection}}
+    rules: [{apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE]}]
+    namespaceSelector:
+      matchExpressions: [{key: kubernetes.io/metadata.name, operator: NotIn, values: [kube-system]}]
+    # The injection sets both labels.
+    objectSelector:
+      matchLabels: {higuma.io/proxy: sidecar}
+      matchExpressions: [{key: kuma.io/mesh, operator: Exists}]
 {{- end }}
 {{- define "higuma.inject" }}
     {{- template "higuma.webhook" }}

@@ -11,7 +11,7 @@ use higuma_serve::flags;
 use serde_json::{Value, json};
 
 use super::probes;
-use super::{cni, revert};
+use super::{cni, reinvocation, revert};
 use crate::api::{check_length, items, reachable_backends, split, switch, text};
 use crate::dataplane::{
     BUILTIN_DNS_PORT, DIRECT_ACCESS, EXCLUDE_INBOUND_PORTS, GATEWAY, IP_FAMILY_MODE, PROBE_PORT,
@@ -101,6 +101,10 @@ const ANNOTATIONS: [(&str, Check, &str); 24] = [
     (labels::MESH, ANY, ""),
 ];
 const LOG_LEVELS: [&str; 6] = ["trace", "debug", "info", "warning", "error", "critical"];
+
+pub(super) fn is_set_by_annotation(variable: &str) -> bool {
+    ANNOTATIONS.iter().any(|(.., name)| *name == variable)
+}
 
 fn is_port(text: &str) -> bool {
     text.parse::<std::num::NonZeroU16>().is_ok()
@@ -295,6 +299,21 @@ impl Injection<'_> {
         pod["spec"]["volumes"] = volumes.chain(self.volumes()).collect();
         self.add_host_alias(&mut pod["spec"]);
         self.set_metadata(&mut pod["metadata"]);
+        Ok((pod, warnings))
+    }
+
+    /// Like [`apply`](Self::apply), for a pod that other webhooks may have changed since its injection. Leaves a pod
+    /// without an injection as it is.
+    ///
+    /// # Errors
+    /// Fails if the pod cannot work in the mesh with those changes.
+    pub(crate) fn update(&self, earlier: &Value) -> Result<(Value, Vec<String>)> {
+        if !revert::is_injected(earlier) {
+            return Ok((earlier.clone(), Vec::new()));
+        }
+
+        let (mut pod, warnings) = self.apply(earlier)?;
+        reinvocation::keep_other_changes(earlier, &mut pod);
         Ok((pod, warnings))
     }
 

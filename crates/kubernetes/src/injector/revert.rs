@@ -12,8 +12,8 @@ use crate::api::{items, text};
 use crate::dataplane::{PROBE_PORT, PROXY_LABEL};
 
 /// Marks an injected pod. The chart's webhook for copies repeats the name.
-const IDENTITY_VOLUME: &str = "higuma-identity";
-const STATE_VOLUME: &str = "higuma-state";
+pub(super) const IDENTITY_VOLUME: &str = "higuma-identity";
+pub(super) const STATE_VOLUME: &str = "higuma-state";
 /// Linux cannot start a process with a longer variable.
 const MAX_VARIABLE_BYTES: usize = 128 << 10;
 
@@ -27,13 +27,17 @@ struct Request {
     headers: Vec<(String, String)>,
 }
 
+pub(super) fn is_injected(pod: &Value) -> bool {
+    items(&pod["spec"]["volumes"]).iter().any(|volume| volume["name"] == IDENTITY_VOLUME)
+}
+
 /// Returns the pod as it was before its injection, except that it keeps its mesh label, and that its
 /// probes have port numbers instead of names.
 pub(super) fn without_injection(pod: &Value) -> Value {
     let mut pod = pod.clone();
     // Only the injector may ask the plugin for rules.
     remove_keys(&mut pod, "/metadata/annotations", &[cni::ANNOTATION]);
-    if !items(&pod["spec"]["volumes"]).iter().any(|volume| volume["name"] == IDENTITY_VOLUME) {
+    if !is_injected(&pod) {
         return pod;
     }
 

@@ -7,22 +7,33 @@ fn inject(changes: &Value, container: &Value) -> anyhow::Result<(Value, Vec<Stri
     json_patch::merge(&mut pod, &json!({"spec": {"initContainers": null}}));
     json_patch::merge(&mut pod, changes);
     json_patch::merge(&mut pod["spec"]["containers"][0], container);
-    let (image, image_pull_policy) = ("higuma".to_owned(), "Never".to_owned());
-    let settings = &Settings {
-        image,
-        image_pull_policy,
+    injection(&settings()).apply(&pod)
+}
+
+fn settings() -> Settings {
+    Settings {
+        image: "higuma".to_owned(),
+        image_pull_policy: "Never".to_owned(),
         resources: json!({}),
         quota_limits: json!({}),
         scrape_annotations: false,
         token_seconds: 600,
         close_denied_connections: true,
         cni: false,
-    };
-    let (mesh, control_plane, ca, patches) = Default::default();
-    let (namespace, secret) = ("shop", "secret");
-    let control_plane_ip = None;
-    Injection { settings, namespace, mesh, control_plane, control_plane_ip, ca, patches, secret }
-        .apply(&pod)
+    }
+}
+
+fn injection(settings: &Settings) -> Injection<'_> {
+    Injection {
+        settings,
+        namespace: "shop",
+        mesh: None,
+        control_plane: String::new(),
+        control_plane_ip: None,
+        ca: String::new(),
+        patches: Vec::new(),
+        secret: "secret",
+    }
 }
 
 fn annotated(name: &str, value: &str) -> Value {
@@ -69,6 +80,89 @@ fn copy_is_injected_like_its_original() {
 
     let (copy, _) = inject(&json!({"spec": earlier["spec"]}), &json!({})).unwrap();
     assert_eq!(copy, expected);
+}
+
+/// Applies a JSON patch as another webhook would, and then updates the injection.
+fn update(pod: &Value, patch: &Value) -> anyhow::Result<Value> {
+    let mut pod = pod.clone();
+    let patch: json_patch::Patch = serde_json::from_value(patch.clone())?;
+    json_patch::patch(&mut pod, &patch)?;
+
+    let (updated, _) = injection(&settings()).update(&pod)?;
+    Ok(updated)
+}
+
+#[test]
+fn update_covers_what_a_later_webhook_adds() {
+    let (injected, _) = inject(&json!({}), &container_with_probes()).unwrap();
+    let mut agent = container_with_probes();
+    agent["name"] = "agent".into();
+    let annotations = json!({
+        "kuma.io/application-probe-proxy-port": "9002",
+        "traffic.kuma.io/exclude-outbound-ports": "8200",
+    });
+
+    let mut patch = vec![
+        json!({"op": "add", "path": "/spec/containers/-", "value": agent}),
+        json!({"op": "add", "path": "/spec/initContainers/0", "value": {"name": "setup"}}),
+    ];
+    for (name, value) in annotations.as_object().unwrap() {
+        let path = format!("/metadata/annotations/{}", name.replace('/', "~1"));
+        patch.push(json!({"op": "add", "path": path, "value": value}));
+    }
+    let updated = update(&injected, &json!(patch)).unwrap();
+
+    let mut containers = pod()["spec"]["containers"].take();
+    containers.as_array_mut().unwrap().push(agent);
+    let earlier_changes = json!({
+        "metadata": {"annotations": annotations},
+        "spec": {"containers": containers, "initContainers": [{"name": "setup"}]},
+    });
+    let (expected, _) = inject(&earlier_changes, &container_with_probes()).unwrap();
+    assert_eq!(updated, expected);
+}
+
+#[test]
+fn update_keeps_changes_of_the_injected_containers_and_volumes() {
+    let (mut injected, _) = inject(&json!({}), &container_with_probes()).unwrap();
+    let spec = &mut injected["spec"];
+    spec["initContainers"][0]["image"] = "mirror/higuma".into();
+    spec["initContainers"][1]["resources"] = json!({"limits": {"cpu": "1"}});
+    spec["volumes"][1]["emptyDir"]["sizeLimit"] = "1Gi".into();
+    let variables = spec["initContainers"][0]["env"].as_array_mut().unwrap();
+    variables.push(json!({"name": "REGION", "value": "east"}));
+
+    assert_eq!(update(&injected, &json!([])).unwrap(), injected);
+}
+
+#[test]
+fn update_follows_the_removal_of_an_annotation() {
+    let exclusion = annotated("traffic.kuma.io/exclude-outbound-ports", "8200");
+    let (injected, _) = inject(&exclusion, &container_with_probes()).unwrap();
+
+    let path = "/metadata/annotations/traffic.kuma.io~1exclude-outbound-ports";
+    let updated = update(&injected, &json!([{"op": "remove", "path": path}])).unwrap();
+
+    let (expected, _) = inject(&json!({}), &container_with_probes()).unwrap();
+    assert_eq!(updated, expected);
+}
+
+#[test]
+fn update_rejects_a_container_that_would_bypass_the_mesh() {
+    let (injected, _) = inject(&json!({}), &json!({})).unwrap();
+    let agent = json!({"name": "agent", "securityContext": {"runAsUser": 5678}});
+
+    let patch = json!([{"op": "add", "path": "/spec/containers/-", "value": agent}]);
+    let error = update(&injected, &patch).unwrap_err().to_string();
+    assert!(error.contains("container agent would bypass the mesh"), "{error}");
+}
+
+#[test]
+fn update_injects_no_other_pod() {
+    let mut pod = pod();
+    pod["spec"]["initContainers"] = json!([]);
+
+    assert_eq!(update(&pod, &json!([])).unwrap(), pod);
 }
 
 #[test]

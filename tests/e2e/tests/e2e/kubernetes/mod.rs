@@ -6,6 +6,7 @@ mod joining;
 mod long;
 mod pod_security;
 mod resources;
+mod webhooks;
 mod workloads;
 
 use higuma_e2e::kubernetes::{Cluster, MESH};
