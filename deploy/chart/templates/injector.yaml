@@ -161,6 +161,13 @@ webhooks:
       - name: keeps-spec
         expression: object.?spec.orValue({}) == oldObject.?spec.orValue({})
 {{- if eq .Values.controlPlane.mode "zone" }}
+---
+# The API server calls configurations in the order of their names. This one is last, so that other webhooks first see a
+# pod as its author wrote it, and cannot undo the rewriting of its probes when they are reinvoked.
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingWebhookConfiguration
+metadata: {name: zzz-higuma-{{ .Release.Namespace }}, labels: {{ template "higuma.labels" $ }}}
+webhooks:
   # A copied or restored pod has an outdated sidecar, and may lack the label that asked for it.
   - name: copies.higuma.io
     {{- template "higuma.webhook" }}
@@ -183,7 +190,7 @@ webhooks:
         - {key: kuma.io/sidecar-injection, operator: NotIn, values: [enabled, "true"]}
     objectSelector:
       matchExpressions: [{key: kuma.io/sidecar-injection, operator: In, values: [enabled, "true"]}]
-  # Webhooks whose configurations sort after this one can add containers, probes and annotations to an injected pod.
+  # Other webhooks can change a pod after its injection, such as those that are reinvoked.
   - name: updates.higuma.io
     {{- template "higuma.webhook" }}
     failurePolicy: {{ .Values.injector.failurePolicy }}

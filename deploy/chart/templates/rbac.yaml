@@ -46,7 +46,7 @@ rules:
   {{- end }}
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingwebhookconfigurations, mutatingwebhookconfigurations]
-    resourceNames: [{{ $clusterWide }}]
+    resourceNames: [{{ $clusterWide }}, zzz-{{ $clusterWide }}]
     verbs: [get, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -230,28 +230,39 @@ impl Issuer {
 
     /// Makes the API server trust the webhooks' CA.
     async fn trust(&self, ca: &str) -> Result<()> {
-        let (name, bundle) = (format!("higuma-{}", self.args.namespace), STANDARD.encode(ca));
-        let kinds = ["ValidatingWebhookConfiguration", "MutatingWebhookConfiguration"];
-        for kind in kinds {
-            let of = Type::new(
-                "admissionregistration.k8s.io/v1",
-                kind,
-                &format!("{}s", kind.to_lowercase()),
-            );
-            let object = of
-                .get(&self.client, "", &name)
-                .await?
-                .with_context(|| format!("no {kind} {name}"))?;
-            let outdated = items(&object["webhooks"])
-                .iter()
-                .filter(|it| it["clientConfig"]["caBundle"] != bundle);
-            let webhooks: Vec<_> = outdated
-                .map(|it| json!({"name": it["name"], "clientConfig": {"caBundle": bundle}}))
-                .collect();
-            if !webhooks.is_empty() {
-                let patch = Patch::Strategic(json!({"webhooks": webhooks}));
-                of.api(&self.client, "").patch(&name, &PatchParams::default(), &patch).await?;
+        const VALIDATING: &str = "ValidatingWebhookConfiguration";
+        const MUTATING: &str = "MutatingWebhookConfiguration";
+
+        let bundle = STANDARD.encode(ca);
+        let name = format!("higuma-{}", self.args.namespace);
+        self.set_ca_bundle(VALIDATING, &name, &bundle).await?;
+        self.set_ca_bundle(MUTATING, &name, &bundle).await?;
+
+        // Only a zone has webhooks for pods.
+        if self.args.zone.is_some() {
+            self.set_ca_bundle(MUTATING, &format!("zzz-{name}"), &bundle).await?;
+        }
+        Ok(())
+    }
+
+    /// Sets the `caBundle` of all webhooks in a configuration.
+    async fn set_ca_bundle(&self, kind: &str, name: &str, bundle: &str) -> Result<()> {
+        let plural = format!("{}s", kind.to_lowercase());
+        let resource = Type::new("admissionregistration.k8s.io/v1", kind, &plural);
+        let configuration = resource.get(&self.client, "", name).await?;
+        let configuration = configuration.with_context(|| format!("no {kind} {name}"))?;
+
+        let mut outdated = Vec::new();
+        for webhook in items(&configuration["webhooks"]) {
+            if webhook["clientConfig"]["caBundle"] != bundle {
+                outdated
+                    .push(json!({"name": webhook["name"], "clientConfig": {"caBundle": bundle}}));
             }
+        }
+
+        if !outdated.is_empty() {
+            let patch = Patch::Strategic(json!({"webhooks": outdated}));
+            resource.api(&self.client, "").patch(name, &PatchParams::default(), &patch).await?;
         }
         Ok(())
     }

@@ -1,20 +1,21 @@
-//! Injection together with another mutating webhook, which the API server calls after Higuma's.
+//! Injection together with another mutating webhook, which the API server calls before and after it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use higuma_e2e::kubernetes::{Cluster, IMAGE, without_net_raw};
 use higuma_e2e::*;
 
-/// Answers every review with the JSON patch in `patch.json`.
+/// Answers with the JSON patch in `first.json`, or with that in `second.json` once the pod has its container.
 const WEBHOOK: &str = r#"
 import base64, http.server, json, ssl
 
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         review = json.loads(self.rfile.read(int(self.headers["content-length"])))
-        patch = base64.b64encode(open("patch.json", "rb").read()).decode()
-        uid = review.pop("request")["uid"]
-        review["response"] = {"uid": uid, "allowed": True, "patchType": "JSONPatch", "patch": patch}
+        request = review.pop("request")
+        file = "second.json" if len(request["object"]["spec"]["containers"]) > 1 else "first.json"
+        patch = base64.b64encode(open(file, "rb").read()).decode()
+        review["response"] = {"uid": request["uid"], "allowed": True, "patchType": "JSONPatch", "patch": patch}
         self.send_response(200)
         self.send_header("content-type", "application/json")
         self.end_headers()
@@ -27,21 +28,32 @@ server.socket = context.wrap_socket(server.socket, server_side=True)
 server.serve_forever()
 "#;
 
-/// The other webhook adds a container with a probe, and a first init container that calls `api`. Both need the sidecar,
-/// because mTLS is strict. It also changes the sidecar itself.
-pub(super) async fn check_later_webhook(cluster: &Cluster) -> Result<()> {
+/// The other webhook adds a container and a hook, and restores both when it is reinvoked, as a policy engine does. It
+/// then also changes the sidecar, and adds a first init container. The probe and that container need the sidecar,
+/// because mTLS is strict.
+pub(super) async fn check_other_webhook(cluster: &Cluster) -> Result<()> {
     let mut agent = cluster.pod("agent")["spec"]["containers"][0].take();
     agent["name"] = "agent".into();
     let setup = json!({
         "name": "setup", "image": IMAGE, "command": ["wget", "-qO-", "api"],
+        "resources": {"requests": {"cpu": "10m", "memory": "16Mi"}},
         "securityContext": without_net_raw(),
     });
-    let patch = json!([
+    let hook = json!({"sleep": {"seconds": 1}});
+
+    let first = json!([
+        {"op": "add", "path": "/spec/containers/-", "value": agent},
+        {"op": "add", "path": "/spec/containers/0/lifecycle", "value": {"preStop": hook}},
+    ]);
+    let second = json!([
+        {"op": "add", "path": "/spec/containers/1/readinessProbe", "value": agent["readinessProbe"]},
+        {"op": "add", "path": "/spec/containers/0/lifecycle/preStop/sleep", "value": hook["sleep"]},
         {"op": "add", "path": "/spec/initContainers/0/imagePullPolicy", "value": "Never"},
         {"op": "add", "path": "/spec/initContainers/0", "value": setup},
-        {"op": "add", "path": "/spec/containers/-", "value": agent},
     ]);
-    start_webhook(cluster, &patch).await?;
+    cluster.write("first.json", &first.to_string())?;
+    cluster.write("second.json", &second.to_string())?;
+    start_webhook(cluster).await?;
 
     let app = json!({"name": "app", "image": IMAGE, "securityContext": without_net_raw()});
     let pod = json!({
@@ -61,30 +73,30 @@ pub(super) async fn check_later_webhook(cluster: &Cluster) -> Result<()> {
     let sidecar = &created["spec"]["initContainers"][0];
     ensure!(sidecar["name"] == "kuma-sidecar", "{sidecar}");
     ensure!(sidecar["imagePullPolicy"] == "Never", "{sidecar}");
+    assert_eq!(created["spec"]["containers"][0]["lifecycle"]["preStop"], hook);
 
     cluster.run("kubectl delete mutatingwebhookconfiguration other").await?;
     cluster.run("kubectl -n shop delete pod extended --wait=false").await?;
     Ok(())
 }
 
-/// Starts a webhook that applies `patch` to the pods with the label `agent`.
-async fn start_webhook(cluster: &Cluster, patch: &Value) -> Result<()> {
+/// Starts the webhook for the pods with the label `agent`.
+async fn start_webhook(cluster: &Cluster) -> Result<()> {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let parameters = rcgen::CertificateParams::new([cluster.vm.to_string()])?;
     let certificate = parameters.self_signed(&key)?.pem();
 
     cluster.write("webhook.pem", &format!("{certificate}{}", key.serialize_pem()))?;
     cluster.write("webhook.py", WEBHOOK)?;
-    cluster.write("patch.json", &patch.to_string())?;
     cluster.spawn("webhook", "python3 webhook.py")?;
 
     let url = format!("https://{}:9443", cluster.vm);
     let configuration = json!({
         "apiVersion": "admissionregistration.k8s.io/v1", "kind": "MutatingWebhookConfiguration",
-        // The API server calls the configurations in the order of their names.
         "metadata": {"name": "other"},
         "webhooks": [{
             "name": "agent.example.com", "admissionReviewVersions": ["v1"], "sideEffects": "None",
+            "reinvocationPolicy": "IfNeeded",
             "clientConfig": {"url": url, "caBundle": STANDARD.encode(certificate)},
             "objectSelector": {"matchLabels": {"agent": "enabled"}},
             "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"], "operations": ["CREATE"]}],

@@ -64,7 +64,7 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     check_discovery(cluster).await?;
     check_injection(cluster).await?;
     super::copies::check_debug_copy(cluster).await?;
-    super::webhooks::check_later_webhook(cluster).await?;
+    super::webhooks::check_other_webhook(cluster).await?;
     check_identity(cluster).await?;
     check_quota(cluster).await?;
     check_egress(cluster).await?;
