@@ -31,7 +31,9 @@ use crate::ports::is_claimed;
 use crate::redirect::{self, Bypass, Stage};
 use crate::{ControlPlane, ProxyDocument};
 use conflict::Conflict;
-pub(crate) use listening::{accept_queue_length, is_listening, is_own_address};
+pub(crate) use listening::{
+    accept_queue_length, is_listening, is_own_address, listens_only_on_ipv4,
+};
 use report::{InboundHealth, report_loop};
 use request::{Accepted, ProbeRequest};
 use target::{Target, targets};
@@ -361,7 +363,9 @@ fn log_change(target: &Target, change: &Change, bypass: Option<Bypass>) {
             let is_private = target.redirected.is_some()
                 && !is_listening(*application)
                 && is_listening((Ipv4Addr::LOCALHOST, application.port()).into());
-            let hint = if is_private {
+            let hint = if listens_only_on_ipv4(*application) {
+                ". It listens only on IPv4: give the proxy an IPv4 address, or set serviceAddress"
+            } else if is_private {
                 ". It listens only on 127.0.0.1: to expose it, set serviceAddress or --service-address"
             } else {
                 ""

@@ -37,6 +37,7 @@ pub mod redirect;
 mod relay;
 mod reload;
 mod replicas;
+mod routes;
 mod scrape;
 mod service;
 mod settings;

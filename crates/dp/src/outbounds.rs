@@ -6,12 +6,9 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use higuma_model::vip::RANGE as VIP_RANGE;
 use rustix::io::Errno;
-use rustix::net::netlink::SocketAddrNetlink;
-use rustix::net::{
-    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, sendto, socket_with,
-};
 
 use crate::ports::Listener;
+use crate::routes::{Change, Route};
 
 /// Never allocated to a name, because its last octet is 0.
 const RESERVED_VIP: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 0);
@@ -59,7 +56,7 @@ impl BoundOutbounds {
     /// # Errors
     /// Fails if a capability is missing or the port is unavailable. The route is not leaked.
     pub fn bind() -> Result<Self, BindError> {
-        let owns_route = match route(Change::Add, RouteType::Local) {
+        let owns_route = match Route::LOCAL_VIPS.change(Change::Add) {
             Ok(()) => true,
             Err(Errno::EXIST) => false,
             Err(Errno::PERM | Errno::ACCESS) => return Err(BindError::NotPermitted),
@@ -90,77 +87,10 @@ impl BoundOutbounds {
 impl Drop for BoundOutbounds {
     fn drop(&mut self) {
         if self.owns_route
-            && let Err(error) = route(Change::Remove, RouteType::Local)
+            && let Err(error) = Route::LOCAL_VIPS.change(Change::Remove)
         {
             let (range, length) = VIP_RANGE;
             tracing::warn!(%error, "failed to remove route `local {range}/{length} dev lo`");
         }
     }
-}
-
-#[derive(Clone, Copy)]
-pub(crate) enum Change {
-    /// Fails with `EXIST` if the route already exists.
-    Add,
-    Remove,
-}
-
-#[derive(Clone, Copy)]
-pub(crate) enum RouteType {
-    /// The VIPs are addresses of this host.
-    Local,
-    /// Packets to VIPs are routable, so that they reach the redirect rules, but never leave the host.
-    Unicast,
-}
-
-/// Sends the rtnetlink (`linux/rtnetlink.h`) equivalent of `ip route add|del TYPE 240.0.0.0/4
-/// dev lo`, because minimal images lack `ip`.
-pub(crate) fn route(change: Change, route_type: RouteType) -> Result<(), Errno> {
-    let family = AddressFamily::NETLINK;
-    // Protocol 0 is NETLINK_ROUTE.
-    let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
-    let kernel = SocketAddrNetlink::new(0, 0);
-    sendto(&socket, &request(change, route_type), SendFlags::empty(), &kernel)?;
-    let mut response = [0_u8; 1024];
-    let (length, _) = recv(&socket, &mut response, RecvFlags::empty())?;
-    // An ACK is an error message (type 2) with code 0.
-    let code = response[..length].get(16..20).and_then(|bytes| bytes.try_into().ok());
-    match code.map(i32::from_ne_bytes) {
-        Some(0) => Ok(()),
-        Some(error) => Err(Errno::from_raw_os_error(-error)),
-        None => Err(Errno::PROTO),
-    }
-}
-
-fn request(change: Change, route_type: RouteType) -> Vec<u8> {
-    const REQUEST_AND_ACK: u16 = 0x1 | 0x4;
-    const CREATE_EXCL: u16 = 0x400 | 0x200;
-    let (kind, flags): (u16, u16) = match change {
-        Change::Add => (24, REQUEST_AND_ACK | CREATE_EXCL),
-        Change::Remove => (25, REQUEST_AND_ACK),
-    };
-    let (range, prefix) = VIP_RANGE;
-    let (table, scope, route_type, source) = match route_type {
-        RouteType::Local => (255, 254, 2, None),
-        RouteType::Unicast => (254, 253, 1, Some(Ipv4Addr::LOCALHOST)),
-    };
-    // IPv4, protocol `static`.
-    let route = [2, prefix, 0, 0, table, 4, scope, route_type, 0, 0, 0, 0];
-    let attribute = |kind: u16, value: [u8; 4]| {
-        [&8_u16.to_ne_bytes()[..], &kind.to_ne_bytes(), &value].concat()
-    };
-    let source = source.map(|ip| attribute(7, ip.octets())).unwrap_or_default();
-    // `lo` is interface 1 of every network namespace.
-    let attributes =
-        [attribute(1, range.octets()), attribute(4, 1_u32.to_ne_bytes()), source].concat();
-    let length = u32::try_from(16 + route.len() + attributes.len())
-        .expect("invariant: the message is small");
-    let header = [
-        &length.to_ne_bytes()[..],
-        &kind.to_ne_bytes(),
-        &flags.to_ne_bytes(),
-        &1_u32.to_ne_bytes(),
-        &0_u32.to_ne_bytes(),
-    ];
-    [&header.concat()[..], &route, &attributes].concat()
 }

@@ -28,8 +28,8 @@ use tokio::sync::watch;
 
 use crate::dns;
 use crate::health::{is_listening, is_own_address};
-use crate::outbounds::{Change, RouteType, route};
 use crate::ports::Listener;
+use crate::routes::{Change, Route};
 use args::PortRange;
 pub use args::{InstallArgs, UninstallArgs};
 pub(crate) use inbounds::Inbounds;
@@ -258,7 +258,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         )?;
     }
 
-    let added = match route(Change::Add, RouteType::Unicast) {
+    let added = match Route::REDIRECTED_VIPS.change(Change::Add) {
         Err(Errno::EXIST) => false,
         result => result.map(|()| true).context("failed to add the route for VIPs; is `lo` up?")?,
     };
@@ -277,9 +277,10 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         ));
     }
     if let Err(error) = result {
-        added.then(|| route(Change::Remove, RouteType::Unicast)).transpose()?;
+        added.then(|| Route::REDIRECTED_VIPS.change(Change::Remove)).transpose()?;
         return Err(error.context("nothing was changed"));
     }
+    change_ipv6_route(Change::Add);
 
     if rules.platform == Platform::Host && !Stage::Serving.is_announced(rules.proxy_uid)? {
         host::nft(&["-f", "-"], rules::FORGET_MODE)?;
@@ -288,8 +289,8 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     if args.standby {
         if rules.redirects_inbound {
             notes.push(
-                "Applications will see the callers of their inbounds as 127.0.0.6. First admit that \
-                 address wherever they admit callers by theirs, as in pg_hba.conf."
+                "Applications will see the callers of their inbounds as 127.0.0.6, or ::6 over IPv6. \
+                 First admit that address wherever they admit callers by theirs, as in pg_hba.conf."
                     .to_owned(),
             );
         }
@@ -326,6 +327,11 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     Ok(Outcome { output: "transparent proxy installed".to_owned(), notes })
 }
 
+/// Ignores errors, because the route may be as requested already, and kernels without IPv6 refuse it in several ways.
+fn change_ipv6_route(change: Change) {
+    Route::IPV6_REPLIES.change(change).ok();
+}
+
 /// Adds those of the optional rules that the kernel supports. `load` runs a script with `nft`.
 fn install_optional(rules: &Rules, load: impl Fn(&str) -> Result<String>) {
     let scripts = rules.optional_scripts(&host::tracking_timeouts());
@@ -360,7 +366,8 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
 
     disable_unit()?;
     host::nft(&["-f", "-"], rules::DELETE)?;
-    match route(Change::Remove, RouteType::Unicast) {
+    change_ipv6_route(Change::Remove);
+    match Route::REDIRECTED_VIPS.change(Change::Remove) {
         Err(Errno::SRCH) => {}
         result => result.context("failed to remove the route for VIPs")?,
     }

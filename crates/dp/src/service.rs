@@ -15,6 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::ProxyDocument;
 use crate::control_plane::{ControlPlaneError, server_name};
+use crate::health::listens_only_on_ipv4;
 use crate::ports::{ReservedPort, bind_error};
 
 /// Leaves room for the address and port in a generated name.
@@ -163,6 +164,8 @@ impl ServiceArgs {
         };
         UdpSocket::bind((address, 0))
             .with_context(|| format!("--address: {address} is not an address of this host"))?;
+        self.check_address_family(address)?;
+
         let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let upstreams = self.upstream.iter().map(|(_, port)| ("--upstream", loopback, *port));
         let inbound = self.inbound_port.map(|port| ("--inbound-port", address, port));
@@ -177,6 +180,23 @@ impl ServiceArgs {
         let reserved = reserved.context("no free port from 20000 to 29999")?;
         let value = self.dataplane(address, reserved.port);
         Ok((ProxyDocument { kind: Kind::Dataplane, mesh, name, value }, reserved))
+    }
+
+    /// Rejects a detected IPv6 address for an application without IPv6. Its callers fall back to IPv4 when they are
+    /// refused, but a transparent proxy would accept their connections and then fail them.
+    fn check_address_family(&self, address: IpAddr) -> Result<()> {
+        let Some(port) = self.port else { return Ok(()) };
+        let is_explicit = self.address.is_some() || self.service_address.is_some();
+        if !self.transparent || is_explicit {
+            return Ok(());
+        }
+
+        ensure!(
+            !listens_only_on_ipv4(SocketAddr::new(address, port)),
+            "this host reaches --cp from {address}, but the application on port {port} listens only \
+             on IPv4: set --address to an IPv4 address of this host"
+        );
+        Ok(())
     }
 
     fn transparent_proxying(&self) -> Option<TransparentProxying> {

@@ -1,7 +1,8 @@
-//! Detection of listening TCP ports through `sock_diag(7)`, without connecting to them.
+//! Detection of listening TCP ports, mostly through `sock_diag(7)`, without connecting to them.
 
-use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
 
@@ -34,6 +35,32 @@ pub(super) fn listener_owner(address: SocketAddr) -> Option<u32> {
     let socket = lookup(address).ok()??;
     // A wildcard listener matches any address, including those of other hosts.
     is_own_address(address.ip()).then_some(socket.uid)
+}
+
+/// Returns whether the only sockets that other hosts can reach on the port of `address` are IPv4 ones, although it is
+/// an IPv6 address.
+pub(crate) fn listens_only_on_ipv4(address: SocketAddr) -> bool {
+    /// The state of a listening socket. The table lists those first.
+    const TCP_LISTEN: &str = "0A";
+
+    if address.is_ipv4() || is_listening(address) {
+        return false;
+    }
+
+    // A query of `sock_diag` for one socket needs its address.
+    let Ok(table) = File::open("/proc/thread-self/net/tcp") else { return false };
+    let port = format!(":{:04X}", address.port());
+    for line in BufReader::new(table).lines().skip(1).map_while(Result::ok) {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let [_, local, _, TCP_LISTEN, ..] = columns[..] else { break };
+        let Some(hex) = local.strip_suffix(&port) else { continue };
+        let Ok(bits) = u32::from_str_radix(hex, 16) else { continue };
+
+        if !Ipv4Addr::from(bits.to_ne_bytes()).is_loopback() {
+            return true;
+        }
+    }
+    false
 }
 
 /// Returns whether an address belongs to this host. With `ip_nonlocal_bind`, any address can be bound.

@@ -17,8 +17,8 @@ use tokio::time::{sleep, timeout};
 
 use super::args::{PortRange, parse_network};
 use super::rules::{DnsCapture, Exclusions, INSTALLED_PROBE_PORT, Platform, Rules};
-use super::{Stage, install_optional};
-use crate::outbounds::{Change, RouteType, route};
+use super::{Stage, change_ipv6_route, install_optional};
+use crate::routes::{Change, Route};
 
 /// The user of the injected containers.
 pub(crate) const PROXY_UID: u32 = 5678;
@@ -163,6 +163,7 @@ impl PodRules {
         }
 
         add_route().context("failed to add the route for VIPs")?;
+        change_ipv6_route(Change::Add);
         run(&[nft, "-f", "-"], &self.0.script())?;
         install_optional(&self.0, |script| run(&[nft, "-f", "-"], script));
         Ok(())
@@ -180,7 +181,7 @@ fn parse_list<T, E: std::fmt::Display, C: FromIterator<T>>(
 fn add_route() -> Result<(), Errno> {
     let deadline = Instant::now() + LOOPBACK_TIMEOUT;
     loop {
-        match route(Change::Add, RouteType::Unicast) {
+        match Route::REDIRECTED_VIPS.change(Change::Add) {
             Err(Errno::EXIST) => return Ok(()),
             Err(Errno::NETDOWN | Errno::INVAL) if Instant::now() < deadline => {
                 std::thread::sleep(LOOPBACK_POLL_INTERVAL);

@@ -9,6 +9,7 @@ use ipnet::IpNet;
 
 use super::args::PortRange;
 use super::inbounds::Announcement;
+use crate::routes::IPV6_CALLER;
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
 pub(super) const DELETE: &str = "table inet higuma\ndelete table inet higuma\n";
@@ -524,11 +525,11 @@ impl Rules {
         rules
     }
 
-    /// Applications may trust `::1`, so they see the proxy's connections come from their own address.
+    /// The proxy can bind only `::1`, which applications may trust.
     fn source_chain(&self) -> Vec<String> {
         let source = TransparentProxying::source_for(Ipv6Addr::UNSPECIFIED.into());
         let proxy = format!("meta skuid {} ip6 saddr {source}", self.proxy_uid);
-        vec![format!("{proxy} ip6 daddr != {source} meta l4proto tcp snat ip6 to ip6 daddr")]
+        vec![format!("{proxy} ip6 daddr != {source} meta l4proto tcp snat ip6 to {IPV6_CALLER}")]
     }
 
     /// Redirects the calls that only the proxy can serve, before the host's own translations.

@@ -686,12 +686,12 @@
   expect: '10'
   difference:
     description: >-
-      The application sees the clients of an inbound as `127.0.0.6`, at all addresses of a socket that is not bound to one, since strict mTLS could not close
+      The application sees the clients of an inbound as `127.0.0.6`, or `::6` over IPv6, at all addresses of a socket that is not bound to one, since strict mTLS could not close
       connections that bypass the proxy. So a rule that admits only their own addresses, as in `pg_hba.conf`, rejects them all, one that trusts 127.0.0.0/8 admits them all, as does the protected mode of recent Redis, and a limit for
       each client applies to all together, and to a pod's probes.
     output: '127'
     remedy: >-
-      Admit `127.0.0.6` as you do remote callers, and trust only `127.0.0.1`. Exclude a port that needs the address, with `--exclude-inbound-ports` or the annotation
+      Admit those as you do remote callers, and trust only `127.0.0.1`. Exclude a port that needs the address, with `--exclude-inbound-ports` or the annotation
       `traffic.kuma.io/exclude-inbound-ports`. It then has no mTLS. On a VM, an excluded port cannot be an inbound, so call it by the host's own name.
       A server at another address of a VM keeps its clients' addresses if its socket is bound to that address.
     remedied: http $SERVER:9100/client | cut -d . -f 1

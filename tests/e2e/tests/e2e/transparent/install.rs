@@ -1,6 +1,6 @@
 //! `higuma install transparent-proxy` on a host without a proxy, where redirected connections fail.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 
 use higuma_e2e::*;
@@ -19,7 +19,8 @@ async fn hosts() -> Result<Lab> {
 }
 
 async fn state(lab: &Lab) -> Result<String> {
-    let script = "nft list ruleset && ip -4 route show table all";
+    let script =
+        "nft list ruleset && ip -4 route show table all && ip -6 route show table local ::6";
     Ok(lab.exec("vm", "sh").args(["-c", script]).ok().await?.stdout)
 }
 
@@ -252,6 +253,50 @@ async fn syn_cookies_do_not_let_another_user_intercept_connections() -> Result<(
     }
 
     lab.cli_on("vm", INSTALL).fails(1, "set net.ipv4.tcp_syncookies to 1").await?;
+    lab.finish()
+}
+
+const CALL_APPLICATION_AS_PROXY: &str = r#"
+import os, socket
+os.setuid(5678)
+connection = socket.socket(socket.AF_INET6)
+connection.settimeout(30)
+connection.bind(("::1", 0))
+connection.connect(("fd00::2", 80))
+"#;
+
+/// Applications may trust `::1` and their host's addresses, as with `samehost` in `pg_hba.conf`.
+#[tokio::test]
+async fn application_does_not_see_ipv6_callers_as_its_own_host() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("python3"));
+    let lab = hosts().await?;
+    let network = lab.network("vm")?;
+    network.configure("ip -batch -", "addr add fd00::2/64 dev eth0 nodad")?;
+    let application = network.endpoint("[fd00::2]:80".parse::<SocketAddr>()?).listen()?;
+    lab.cli_on("vm", INSTALL).ok().await?;
+
+    lab.exec("vm", "python3").args(["-c", CALL_APPLICATION_AS_PROXY]).ok().await?;
+    let (_, caller) = application.accept().await?;
+    assert_eq!(caller.ip().to_string(), "::6");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn proxy_does_not_choose_an_ipv6_address_for_an_ipv4_application() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    let lab = hosts().await?;
+    let network = lab.network("vm")?;
+    network.configure("ip -batch -", "addr add fd00::2/64 dev eth0 nodad")?;
+    lab.cli_on("vm", &format!("{INSTALL} --standby")).ok().await?;
+
+    let dp = "dp run --service web --port 8080 --transparent --cp [fd00::1]:5678";
+    for address in [Ipv4Addr::UNSPECIFIED, lab.address("vm")?] {
+        let _application = network.endpoint((address, 8080)).listen()?;
+
+        let as_proxy = lab.exec("vm", "setpriv").args(["--reuid=5678"]).args([binary()?]);
+        let output = as_proxy.args(dp.split(' ')).exits(1).await?;
+        output.assert_stderr("set --address to an IPv4 address");
+    }
     lab.finish()
 }
 
