@@ -289,7 +289,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     if args.standby {
         if rules.redirects_inbound {
             notes.push(
-                "Applications will see the callers of their inbounds as 127.0.0.6, or ::6 over IPv6. \
+                "Applications will see the callers of their inbounds as 127.0.0.6, or 100::6 over IPv6. \
                  First admit that address wherever they admit callers by theirs, as in pg_hba.conf."
                     .to_owned(),
             );

@@ -10,8 +10,8 @@ use rustix::net::{
 };
 
 /// The address from which applications get the IPv6 connections of a transparent proxy. They may trust both `::1` and
-/// the host's own addresses.
-pub(crate) const IPV6_CALLER: Ipv6Addr = Ipv6Addr::new(0, 0, 0, 0, 0, 0, 0, 6);
+/// the host's own addresses, and MariaDB takes those in `::/96` for IPv4. No host has one in this discard-only block (RFC 6666).
+pub(crate) const IPV6_CALLER: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 6);
 
 // From `linux/netlink.h` and `linux/rtnetlink.h`.
 const NLM_F_REQUEST: u16 = 0x1;

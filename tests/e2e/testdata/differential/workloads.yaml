@@ -686,7 +686,7 @@
   expect: '10'
   difference:
     description: >-
-      The application sees the clients of an inbound as `127.0.0.6`, or `::6` over IPv6, at all addresses of a socket that is not bound to one, since strict mTLS could not close
+      The application sees the clients of an inbound as `127.0.0.6`, or `100::6` over IPv6, at all addresses of a socket that is not bound to one, since strict mTLS could not close
       connections that bypass the proxy. So a rule that admits only their own addresses, as in `pg_hba.conf`, rejects them all, one that trusts 127.0.0.0/8 admits them all, as does the protected mode of recent Redis, and a limit for
       each client applies to all together, and to a pod's probes.
     output: '127'

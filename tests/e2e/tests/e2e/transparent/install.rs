@@ -20,7 +20,7 @@ async fn hosts() -> Result<Lab> {
 
 async fn state(lab: &Lab) -> Result<String> {
     let script =
-        "nft list ruleset && ip -4 route show table all && ip -6 route show table local ::6";
+        "nft list ruleset && ip -4 route show table all && ip -6 route show table local 100::6";
     Ok(lab.exec("vm", "sh").args(["-c", script]).ok().await?.stdout)
 }
 
@@ -277,7 +277,7 @@ async fn application_does_not_see_ipv6_callers_as_its_own_host() -> Result<()> {
 
     lab.exec("vm", "python3").args(["-c", CALL_APPLICATION_AS_PROXY]).ok().await?;
     let (_, caller) = application.accept().await?;
-    assert_eq!(caller.ip().to_string(), "::6");
+    assert_eq!(caller.ip().to_string(), "100::6");
     lab.finish()
 }
 
