@@ -364,7 +364,7 @@ fn log_change(target: &Target, change: &Change, bypass: Option<Bypass>) {
                 && !is_listening(*application)
                 && is_listening((Ipv4Addr::LOCALHOST, application.port()).into());
             let hint = if listens_only_on_ipv4(*application) {
-                ". It listens only on IPv4: give the proxy an IPv4 address, or set serviceAddress"
+                ". It listens only on IPv4: give the proxy an IPv4 address"
             } else if is_private {
                 ". It listens only on 127.0.0.1: to expose it, set serviceAddress or --service-address"
             } else {
