@@ -32,7 +32,7 @@ use crate::redirect::{self, Bypass, Stage};
 use crate::{ControlPlane, ProxyDocument};
 use conflict::Conflict;
 pub(crate) use listening::{
-    accept_queue_length, is_listening, is_own_address, listens_only_on_ipv4,
+    accept_queue_length, is_listening, is_own_address, listener_owner, listens_only_on_ipv4,
 };
 use report::{InboundHealth, report_loop};
 use request::{Accepted, ProbeRequest};
@@ -138,10 +138,8 @@ async fn monitor(
         ticks.tick().await;
 
         let has_mtls = !certificates.borrow().is_empty();
-        let mut bypass = None;
-        if target.redirected.is_some_and(|address| !is_own_address(address)) {
-            bypass = Some(Bypass::LostAddress);
-        } else if has_mtls && target.redirected.is_some() {
+        let mut bypass = find_host_fault(&target).await;
+        if bypass.is_none() && has_mtls && target.redirected.is_some() {
             bypass = redirect::find_bypass(target.port).await;
         }
 
@@ -175,6 +173,17 @@ async fn monitor(
             statuses.send_modify(|all| all[index] = Some(health));
         }
     }
+}
+
+/// Returns why the host cannot carry a transparent proxy's calls to `target`, whatever its rules redirect.
+async fn find_host_fault(target: &Target) -> Option<Bypass> {
+    let address = target.redirected?;
+    if !is_own_address(address) {
+        return Some(Bypass::LostAddress);
+    }
+
+    let IpAddr::V6(application) = target.application.ip() else { return None };
+    redirect::ipv6::check_path(application).await.err().map(Bypass::Ipv6)
 }
 
 /// Finds the address on which the application is up. Returns `None` if the check failed for a local
@@ -258,8 +267,9 @@ impl Prober {
             return Some(false);
         }
         self.claimed.remove(&address);
-        let source =
-            self.redirected.filter(|ip| *ip == address.ip()).map(TransparentProxying::source_for);
+        let ip = address.ip();
+        let hides_source = self.redirected.is_some() && !ip.is_loopback() && is_own_address(ip);
+        let source = hides_source.then(|| TransparentProxying::source_for(ip));
         if self.active {
             return self.passes_probe(address, source).await;
         }

@@ -376,6 +376,7 @@ impl Proxy {
             never = replicas => match never {},
             Some(never) = &mut limiter => match never {},
             Some(never) = OptionFuture::from(announcements) => match never {},
+            never = self.allow_syn_cookies(), if self.agent.inbounds.is_some() => match never {},
             never = self.monitor_redirection(), if self.sidecar.dns_port.is_some() => {
                 match never {}
             }
@@ -418,6 +419,14 @@ impl Proxy {
         match stage.announce() {
             Ok(socket) => *lock(&self.stage) = Some(socket),
             Err(error) => tracing::warn!(%error, ?stage, "failed to announce the proxy's stage"),
+        }
+    }
+
+    async fn allow_syn_cookies(&self) -> Infallible {
+        let dataplane = self.document.dataplane();
+        match dataplane.as_ref().and_then(|dataplane| dataplane.networking.transparent()) {
+            Some(settings) => redirect::allow_syn_cookies(settings.redirect_port_inbound).await,
+            None => std::future::pending().await,
         }
     }
 

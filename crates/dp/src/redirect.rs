@@ -7,6 +7,7 @@ mod args;
 mod conntrack;
 mod host;
 mod inbounds;
+pub(crate) mod ipv6;
 mod neighbors;
 pub(crate) mod pod;
 mod rules;
@@ -32,7 +33,7 @@ use crate::ports::Listener;
 use crate::routes::{Change, Route};
 use args::PortRange;
 pub use args::{InstallArgs, UninstallArgs};
-pub(crate) use inbounds::Inbounds;
+pub(crate) use inbounds::{Inbounds, allow_syn_cookies};
 use rules::{ACTIVE_PROBE_PORT, DnsCapture, Exclusions, INSTALLED_PROBE_PORT, Platform, Rules};
 pub(crate) use stage::Stage;
 
@@ -142,7 +143,7 @@ impl InstallArgs {
 ///
 /// # Errors
 /// Fails without changing the rules if a user, `nft` or a privilege is missing, Kuma's rules exist,
-/// or `--wait` times out.
+/// the host's network settings would break redirected calls, or `--wait` times out.
 pub fn install(args: &InstallArgs) -> Result<Outcome> {
     let excludes_users = !args.exclude_users.is_empty();
     let args = &args.with_packaged_user();
@@ -209,6 +210,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     host::check_privileges()?;
     host::check_no_kuma_rules()?;
     host::check_vips_are_unused()?;
+    ipv6::check_loopback().context("nothing was changed")?;
     if rules.platform == Platform::Host {
         host::check_syn_cookies()?;
     }
@@ -280,7 +282,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         added.then(|| Route::REDIRECTED_VIPS.change(Change::Remove)).transpose()?;
         return Err(error.context("nothing was changed"));
     }
-    change_ipv6_route(Change::Add);
+    ipv6::add_route().context("the rules are installed, but IPv6 calls can fail")?;
 
     if rules.platform == Platform::Host && !Stage::Serving.is_announced(rules.proxy_uid)? {
         host::nft(&["-f", "-"], rules::FORGET_MODE)?;
@@ -327,11 +329,6 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     Ok(Outcome { output: "transparent proxy installed".to_owned(), notes })
 }
 
-/// Ignores errors, because the route may be as requested already, and kernels without IPv6 refuse it in several ways.
-fn change_ipv6_route(change: Change) {
-    Route::IPV6_REPLIES.change(change).ok();
-}
-
 /// Adds those of the optional rules that the kernel supports. `load` runs a script with `nft`.
 fn install_optional(rules: &Rules, load: impl Fn(&str) -> Result<String>) {
     let scripts = rules.optional_scripts(&host::tracking_timeouts());
@@ -366,7 +363,7 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
 
     disable_unit()?;
     host::nft(&["-f", "-"], rules::DELETE)?;
-    change_ipv6_route(Change::Remove);
+    ipv6::remove_route();
     match Route::REDIRECTED_VIPS.change(Change::Remove) {
         Err(Errno::SRCH) => {}
         result => result.context("failed to remove the route for VIPs")?,
@@ -541,27 +538,40 @@ pub(crate) async fn wait_until_active(readiness: &watch::Sender<Readiness>) {
     readiness.send_modify(|readiness| readiness.done(COMPONENT));
 }
 
-/// Reports in the log and in `readiness` whenever the rules are missing.
+/// Reports in the log and in `readiness` whenever the rules are missing, or cannot carry IPv6.
 pub(crate) async fn monitor(readiness: &watch::Sender<Readiness>) -> Infallible {
-    let mut was_missing = false;
+    let mut reported = None;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let result = check_exempt(ACTIVE_PROBE_PORT).await;
-        match (&result, std::mem::replace(&mut was_missing, result.is_err())) {
-            (Err(error), false) => {
-                tracing::error!("traffic bypasses mTLS and permissions: {error}");
-                readiness.send_modify(|readiness| readiness.wait(COMPONENT, error.to_string()));
+        let problem = find_problem().await;
+        if problem == reported {
+            continue;
+        }
+
+        match &problem {
+            Some(problem) => {
+                tracing::error!("{problem}");
+                readiness.send_modify(|readiness| readiness.wait(COMPONENT, problem));
             }
-            (Ok(()), true) => {
+            None => {
                 tracing::info!("the host redirects traffic again");
                 readiness.send_modify(|readiness| readiness.done(COMPONENT));
             }
-            _ => {}
         }
+        reported = problem;
     }
 }
 
-/// The reason that the connections to an inbound do not reach the proxy.
+async fn find_problem() -> Option<String> {
+    if let Err(error) = check_exempt(ACTIVE_PROBE_PORT).await {
+        return Some(format!("traffic bypasses mTLS and permissions: {error}"));
+    }
+
+    let fault = ipv6::check_path(ipv6::routable_address()?).await.err()?;
+    Some(format!("IPv6 calls fail, because {fault}"))
+}
+
+/// The reason that the connections to an inbound do not pass through the proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Bypass {
     #[error("the host has lost its redirect rules")]
@@ -573,6 +583,8 @@ pub(crate) enum Bypass {
          transparent-proxy` without --no-inbound, and without that port in --exclude-inbound-ports"
     )]
     Excluded,
+    #[error(transparent)]
+    Ipv6(ipv6::Fault),
 }
 
 /// Returns why the connections to an inbound's `port` bypass the proxy, or `None` if there is no sign that they do.

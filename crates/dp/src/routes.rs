@@ -1,17 +1,14 @@
 //! The routes that a proxy needs. They are changed with rtnetlink, because minimal images lack `ip`.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 
+use higuma_model::capability::IPV6_CALLER;
 use higuma_model::vip::RANGE as VIP_RANGE;
 use rustix::io::Errno;
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, sendto, socket_with,
 };
-
-/// The address from which applications get the IPv6 connections of a transparent proxy. They may trust both `::1` and
-/// the host's own addresses, and MariaDB takes those in `::/96` for IPv4. No host has one in this discard-only block (RFC 6666).
-pub(crate) const IPV6_CALLER: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 6);
 
 // From `linux/netlink.h` and `linux/rtnetlink.h`.
 const NLM_F_REQUEST: u16 = 0x1;

@@ -182,18 +182,17 @@ impl ServiceArgs {
         Ok((ProxyDocument { kind: Kind::Dataplane, mesh, name, value }, reserved))
     }
 
-    /// Rejects a detected IPv6 address for an application without IPv6. Its callers fall back to IPv4 when they are
+    /// Rejects an IPv6 address for an application without IPv6. Its callers fall back to IPv4 when they are
     /// refused, but a transparent proxy would accept their connections and then fail them.
     fn check_address_family(&self, address: IpAddr) -> Result<()> {
         let Some(port) = self.port else { return Ok(()) };
-        let is_explicit = self.address.is_some() || self.service_address.is_some();
-        if !self.transparent || is_explicit {
+        if !self.transparent || self.service_address.is_some() {
             return Ok(());
         }
 
         ensure!(
             !listens_only_on_ipv4(SocketAddr::new(address, port)),
-            "this host reaches --cp from {address}, but the application on port {port} listens only \
+            "the proxy's address is {address}, but the application on port {port} listens only \
              on IPv4: set --address to an IPv4 address of this host"
         );
         Ok(())

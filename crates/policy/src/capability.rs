@@ -25,6 +25,9 @@ const STANDARD_STREAMS: [&str; 3] = ["/dev/stdout", "/dev/stderr", "/dev/null"];
 
 /// The instance metadata service of AWS. Unlike its IPv4 address, this one is not link-local.
 const AWS_METADATA: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
+/// The address from which applications get the IPv6 connections of a transparent proxy. They may trust both `::1` and
+/// the host's own addresses, and MariaDB takes those in `::/96` for IPv4. No host has one in this discard-only block (RFC 6666).
+pub const IPV6_CALLER: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 6);
 
 /// The right to make a proxy or a control plane use something outside the mesh's own traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -270,12 +273,13 @@ fn any_text(value: &Value, predicate: &dyn Fn(&str) -> bool) -> bool {
 fn names_local_address(text: &str) -> bool {
     let Ok(network) = text.parse::<IpNet>() else { return is_local_host(host_of(text)) };
 
-    let first_addresses: [IpAddr; 5] = [
+    let first_addresses: [IpAddr; 6] = [
         Ipv4Addr::new(127, 0, 0, 0).into(),
         Ipv4Addr::new(169, 254, 0, 0).into(),
         Ipv6Addr::LOCALHOST.into(),
         Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0).into(),
         AWS_METADATA.into(),
+        IPV6_CALLER.into(),
     ];
     is_local_address(network.network()) || first_addresses.iter().any(|ip| network.contains(ip))
 }
@@ -307,6 +311,7 @@ pub fn is_local_address(ip: IpAddr) -> bool {
                 || ip.is_unspecified()
                 || ip.is_unicast_link_local()
                 || ip == AWS_METADATA
+                || ip == IPV6_CALLER
         }
     }
 }
@@ -345,6 +350,7 @@ mod tests {
             "169.254.169.0/24",
             "fe80::1",
             "fd00:ec2::254",
+            "100::6",
             "LocalHost",
             "a.localhost:80",
             "http://localhost:9411/spans",

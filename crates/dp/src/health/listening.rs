@@ -31,7 +31,7 @@ pub(crate) fn is_listening(address: SocketAddr) -> bool {
 }
 
 /// Returns the user ID of the socket that [`is_listening`] finds.
-pub(super) fn listener_owner(address: SocketAddr) -> Option<u32> {
+pub(crate) fn listener_owner(address: SocketAddr) -> Option<u32> {
     let socket = lookup(address).ok()??;
     // A wildcard listener matches any address, including those of other hosts.
     is_own_address(address.ip()).then_some(socket.uid)

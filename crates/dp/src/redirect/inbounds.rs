@@ -12,12 +12,17 @@ use std::time::Duration;
 
 use prost::{DecodeError, Message};
 
+use crate::health::listener_owner;
 use crate::lock;
 use crate::ports::inbound_address;
 use crate::relay::wire::{LISTENER, Response, TypedResource};
 
 /// Bounds how long forwarded ports are closed after the rules are restored.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
+/// Well within the time after which the rules forget [`Announcement::Listening`].
+const LISTENING_INTERVAL: Duration = Duration::from_millis(500);
+const LOOPBACK_ADDRESSES: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 /// Starts the name of the filter chain that passes the connections to undeclared ports through.
 const PASSTHROUGH_CHAIN: &str = "inbound:passthrough:";
 /// The discard port. The mode needs no particular destination.
@@ -36,6 +41,9 @@ pub(super) enum Announcement {
     Registered,
     /// The zone has confirmed the deregistration of this proxy. This does not expire.
     Deregistered,
+    /// The proxy holds the inbound port in the destination's address family, so no other user can.
+    Listening,
+    NotListening,
 }
 
 impl Announcement {
@@ -141,6 +149,31 @@ impl Inbounds {
 
     pub(crate) fn announce_deregistration(&self) {
         Announcement::Deregistered.send(self.identity);
+    }
+}
+
+/// Lets the inbound `port` use SYN cookies while this user listens on it, until the future is dropped. Without them, a
+/// flood of handshakes to one inbound would block all.
+pub(crate) async fn allow_syn_cookies(port: u16) -> Infallible {
+    struct Withdrawal;
+
+    impl Drop for Withdrawal {
+        fn drop(&mut self) {
+            for ip in LOOPBACK_ADDRESSES {
+                Announcement::NotListening.send(SocketAddr::new(ip, NOWHERE.port()));
+            }
+        }
+    }
+
+    let _withdrawal = Withdrawal;
+    let uid = rustix::process::geteuid().as_raw();
+    loop {
+        for ip in LOOPBACK_ADDRESSES {
+            if listener_owner(SocketAddr::new(ip, port)) == Some(uid) {
+                Announcement::Listening.send(SocketAddr::new(ip, NOWHERE.port()));
+            }
+        }
+        tokio::time::sleep(LISTENING_INTERVAL).await;
     }
 }
 

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::args::{PortRange, parse_network};
 use super::rules::{DnsCapture, Exclusions, INSTALLED_PROBE_PORT, Platform, Rules};
-use super::{Stage, change_ipv6_route, install_optional};
+use super::{Stage, install_optional, ipv6};
 use crate::routes::{Change, Route};
 
 /// The user of the injected containers.
@@ -163,7 +163,7 @@ impl PodRules {
         }
 
         add_route().context("failed to add the route for VIPs")?;
-        change_ipv6_route(Change::Add);
+        ipv6::add_route()?;
         run(&[nft, "-f", "-"], &self.0.script())?;
         install_optional(&self.0, |script| run(&[nft, "-f", "-"], script));
         Ok(())

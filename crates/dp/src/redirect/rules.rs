@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use higuma_model::capability::IPV6_CALLER;
 use higuma_model::spec::TransparentProxying;
 use ipnet::IpNet;
 
 use super::args::PortRange;
 use super::inbounds::Announcement;
-use crate::routes::IPV6_CALLER;
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
 pub(super) const DELETE: &str = "table inet higuma\ndelete table inet higuma\n";
@@ -38,6 +38,7 @@ table inet higuma {
   set ports { type inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
   set permissive { type pkt_type; flags dynamic, timeout; timeout 90s; size 8; }
   set registered { type inet_service; flags dynamic, timeout; timeout 6m; size 65535; }
+  set listening { type nf_proto; flags dynamic, timeout; timeout 2s; size 8; }
   set deregistered { type pkt_type; flags dynamic; size 8; }
 }
 flush table inet higuma
@@ -213,6 +214,7 @@ impl Rules {
             Chain::new("track_output", "filter hook output priority -310", track_output),
             Chain::new("guard", "filter hook output priority -95", self.guard_chain()),
             Chain::new("source", "nat hook postrouting priority srcnat", self.source_chain()),
+            Chain::new("source_guard", "filter hook prerouting priority raw", source_guard_chain()),
         ];
         format!("{RESET}{}", add_chains(&chains))
     }
@@ -456,6 +458,8 @@ impl Rules {
             actions
         };
 
+        let on_family = |verb: &str| vec![format!("{verb} @listening {{ meta nfproto }}")];
+
         let mut rules = Vec::new();
         for (announcement, actions) in [
             (Announcement::AddInbound, on_inbounds("update")),
@@ -464,6 +468,8 @@ impl Rules {
             (Announcement::Strict, on_flag("delete", "permissive")),
             (Announcement::Registered, on_registration("update", "delete")),
             (Announcement::Deregistered, on_registration("delete", "add")),
+            (Announcement::Listening, on_family("update")),
+            (Announcement::NotListening, on_family("delete")),
         ] {
             let length = UDP_HEADER_BYTES + announcement.payload_bytes();
             let datagram = format!("udp length {length} meta skuid {}", self.proxy_uid);
@@ -525,11 +531,19 @@ impl Rules {
         rules
     }
 
-    /// The proxy can bind only `::1`, which applications may trust.
+    /// Hides the addresses that applications may trust: `::1`, which is all that the proxy can bind over IPv6, and the
+    /// host's own, which it gets unless it binds one.
     fn source_chain(&self) -> Vec<String> {
-        let source = TransparentProxying::source_for(Ipv6Addr::UNSPECIFIED.into());
-        let proxy = format!("meta skuid {} ip6 saddr {source}", self.proxy_uid);
-        vec![format!("{proxy} ip6 daddr != {source} meta l4proto tcp snat ip6 to {IPV6_CALLER}")]
+        let proxy = format!("meta skuid {} meta l4proto tcp", self.proxy_uid);
+        let v4 = TransparentProxying::source_for(Ipv4Addr::UNSPECIFIED.into());
+        let v6 = TransparentProxying::source_for(Ipv6Addr::UNSPECIFIED.into());
+        let priority = TransparentProxying::APPLICATION_PRIORITY;
+        let to_local_application = format!("{proxy} meta priority 0:{priority} oif lo");
+        vec![
+            format!("{proxy} ip6 saddr {v6} ip6 daddr != {v6} snat ip6 to {IPV6_CALLER}"),
+            format!("{to_local_application} ip daddr != 127.0.0.0/8 snat ip to {v4}"),
+            format!("{to_local_application} ip6 daddr != {v6} snat ip6 to {IPV6_CALLER}"),
+        ]
     }
 
     /// Redirects the calls that only the proxy can serve, before the host's own translations.
@@ -654,9 +668,11 @@ impl Rules {
         }
         rules.push(format!("ip daddr {VIPS} meta l4proto tcp {reject}"));
 
-        // A SYN cookie belongs to no socket, so it could come from any user's listener. A pod has no other users.
+        // A SYN cookie belongs to no socket, so it could come from any user's listener, unless the proxy holds the port.
+        // A pod has no other users.
         if self.platform == Platform::Host {
             rules.push(format!("meta skuid {uid} return"));
+            rules.push(format!("tcp sport {inbound_port} meta nfproto @listening return"));
             rules.push(format!(
                 "tcp flags & (syn | ack) == syn | ack tcp sport {ports} {is_reply} drop"
             ));
@@ -677,6 +693,11 @@ impl Exclusions {
         let rule = |family, networks| set(&format!("{family} {address} "), networks, " return");
         [rule("ip", v4), rule("ip6", v6)].into_iter().flatten()
     }
+}
+
+/// Keeps neighbors from reaching the host at [`IPV6_CALLER`], which its firewall does not know.
+fn source_guard_chain() -> Vec<String> {
+    vec![format!("iif != lo ip6 daddr {IPV6_CALLER} drop")]
 }
 
 /// Returns a rule that makes the matching packets tracked, because a `notrack` rule skips those that have a zone.

@@ -103,6 +103,10 @@ impl TransparentProxying {
     /// one /31 network with [`source_for`](Self::source_for).
     pub const PROBE_SOURCE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 7));
 
+    /// The `SO_PRIORITY` of the proxy's connections to an application that may be on another host. If it is not, the
+    /// host's rules give them a loopback source. Unlike a mark, this needs no privileges, and it selects the default queue.
+    pub const APPLICATION_PRIORITY: u8 = 4;
+
     /// Returns the source address of the proxy's connections to an application on its own host.
     /// Its connections from other networks are redirected to its inbounds.
     pub const fn source_for(application: IpAddr) -> IpAddr {

@@ -110,6 +110,8 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
 fn bind_config(plan: &ClusterPlan) -> Option<core::BindConfig> {
     const IPPROTO_TCP: i64 = 6;
     const TCP_NODELAY: i64 = 1;
+    const SOL_SOCKET: i64 = 1;
+    const SO_PRIORITY: i64 = 12;
 
     let source_address = plan.source.map(|ip| {
         message!(core::SocketAddress {
@@ -126,6 +128,13 @@ fn bind_config(plan: &ClusterPlan) -> Option<core::BindConfig> {
             level: IPPROTO_TCP,
             name: TCP_NODELAY,
             value: Some(core::socket_option::Value::IntValue(1)),
+        }));
+    }
+    if let Some(priority) = plan.socket_priority {
+        config.socket_options.push(message!(core::SocketOption {
+            level: SOL_SOCKET,
+            name: SO_PRIORITY,
+            value: Some(core::socket_option::Value::IntValue(priority.into())),
         }));
     }
     (config != core::BindConfig::default()).then_some(config)

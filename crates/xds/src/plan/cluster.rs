@@ -45,6 +45,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) discovery: Discovery,
     /// The source address of connections, if it matters.
     pub(crate) source: Option<IpAddr>,
+    /// The `SO_PRIORITY` of connections, by which the host's rules recognize them.
+    pub(crate) socket_priority: Option<u8>,
     pub(crate) connect_timeout: Duration,
     /// `None` for a cluster that only carries TCP.
     pub(crate) http: Option<HttpPool>,
@@ -195,6 +197,7 @@ impl ClusterPlan {
             discovery,
             mesh: None,
             source: None,
+            socket_priority: None,
             connect_timeout: settings.connect,
             http: None,
             tls: None,

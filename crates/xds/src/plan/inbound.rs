@@ -155,9 +155,19 @@ impl Sidecar<'_> {
         Application { address, protocol }: Application,
         settings: &ClusterSettings,
     ) -> ClusterPlan {
-        let source = (self.declares_address(address.0) && self.is_virtual(address))
-            .then(|| TransparentProxying::source_for(address.0));
-        ClusterPlan { source, ..ClusterPlan::application(address, protocol, settings) }
+        let mut cluster = ClusterPlan::application(address, protocol, settings);
+        if !self.is_virtual(address) {
+            return cluster;
+        }
+
+        // The application must not see its callers as its own host. Only the host knows all of its addresses.
+        let (ip, _) = address;
+        if self.declares_address(ip) {
+            cluster.source = Some(TransparentProxying::source_for(ip));
+        } else {
+            cluster.socket_priority = Some(TransparentProxying::APPLICATION_PRIORITY);
+        }
+        cluster
     }
 
     /// Removes and reports the policies that an inbound of a reduced plan does without.

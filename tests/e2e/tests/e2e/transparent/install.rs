@@ -1,6 +1,6 @@
 //! `higuma install transparent-proxy` on a host without a proxy, where redirected connections fail.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::process::Stdio;
 
 use higuma_e2e::*;
@@ -256,33 +256,8 @@ async fn syn_cookies_do_not_let_another_user_intercept_connections() -> Result<(
     lab.finish()
 }
 
-const CALL_APPLICATION_AS_PROXY: &str = r#"
-import os, socket
-os.setuid(5678)
-connection = socket.socket(socket.AF_INET6)
-connection.settimeout(30)
-connection.bind(("::1", 0))
-connection.connect(("fd00::2", 80))
-"#;
-
-/// Applications may trust `::1` and their host's addresses, as with `samehost` in `pg_hba.conf`.
 #[tokio::test]
-async fn application_does_not_see_ipv6_callers_as_its_own_host() -> Result<()> {
-    require!(Namespaces, Binary("nft"), Binary("python3"));
-    let lab = hosts().await?;
-    let network = lab.network("vm")?;
-    network.configure("ip -batch -", "addr add fd00::2/64 dev eth0 nodad")?;
-    let application = network.endpoint("[fd00::2]:80".parse::<SocketAddr>()?).listen()?;
-    lab.cli_on("vm", INSTALL).ok().await?;
-
-    lab.exec("vm", "python3").args(["-c", CALL_APPLICATION_AS_PROXY]).ok().await?;
-    let (_, caller) = application.accept().await?;
-    assert_eq!(caller.ip().to_string(), "100::6");
-    lab.finish()
-}
-
-#[tokio::test]
-async fn proxy_does_not_choose_an_ipv6_address_for_an_ipv4_application() -> Result<()> {
+async fn proxy_refuses_an_ipv6_address_for_an_ipv4_application() -> Result<()> {
     require!(Namespaces, Binary("nft"));
     let lab = hosts().await?;
     let network = lab.network("vm")?;
@@ -293,9 +268,11 @@ async fn proxy_does_not_choose_an_ipv6_address_for_an_ipv4_application() -> Resu
     for address in [Ipv4Addr::UNSPECIFIED, lab.address("vm")?] {
         let _application = network.endpoint((address, 8080)).listen()?;
 
-        let as_proxy = lab.exec("vm", "setpriv").args(["--reuid=5678"]).args([binary()?]);
-        let output = as_proxy.args(dp.split(' ')).exits(1).await?;
-        output.assert_stderr("set --address to an IPv4 address");
+        for command in [dp, &format!("{dp} --address fd00::2")] {
+            let as_proxy = lab.exec("vm", "setpriv").args(["--reuid=5678"]).args([binary()?]);
+            let output = as_proxy.args(command.split(' ')).exits(1).await?;
+            output.assert_stderr("set --address to an IPv4 address");
+        }
     }
     lab.finish()
 }
@@ -460,7 +437,7 @@ async fn forwarded_ports_follow_the_mtls_mode() -> Result<()> {
     lab.finish()
 }
 
-fn mesh_with_mode(mode: &str) -> String {
+pub(super) fn mesh_with_mode(mode: &str) -> String {
     let backend = json!({"name": "ca", "type": "builtin", "mode": mode});
     let mtls = json!({"enabledBackend": "ca", "backends": [backend]});
     json!({"type": "Mesh", "name": "default", "mtls": mtls}).to_string()

@@ -1,6 +1,7 @@
 //! Transparent proxying in network namespaces.
 
 mod applications;
+mod callers;
 mod dns;
 mod install;
 mod outside;

@@ -1,0 +1,181 @@
+//! How the callers of a transparent proxy's inbounds reach the application, and what it sees of them.
+
+use std::io::Write as _;
+use std::net::{IpAddr, Ipv6Addr, TcpStream};
+
+use higuma_e2e::*;
+use tokio::net::TcpListener;
+use tokio::time::timeout;
+
+use super::install::mesh_with_mode;
+use super::instance;
+use crate::support::{ExecExt as _, wait_eq};
+
+const INSTALL: &str = "install transparent-proxy --proxy-user 5678 --no-persist";
+const SECOND_IPV4: &str = "10.77.1.201";
+const IPV6: &str = "fd00::2";
+
+/// An inbound of the workload `db`, whose application listens on all addresses.
+struct Inbound {
+    port: u16,
+    /// Empty for the Dataplane's address.
+    address: &'static str,
+    service_address: &'static str,
+    /// The address at which the application must see its callers.
+    caller: &'static str,
+}
+
+const INBOUNDS: [Inbound; 4] = [
+    Inbound { port: 7000, address: "", service_address: SECOND_IPV4, caller: "127.0.0.6" },
+    Inbound { port: 7001, address: "", service_address: "fd00::3", caller: "100::6" },
+    Inbound { port: 7002, address: IPV6, service_address: SECOND_IPV4, caller: "127.0.0.6" },
+    Inbound { port: 7003, address: IPV6, service_address: "", caller: "100::6" },
+];
+
+fn database() -> Workload {
+    let mut inbounds = Vec::new();
+    for inbound in &INBOUNDS {
+        inbounds.push(json!({
+            "port": inbound.port,
+            "address": inbound.address,
+            "serviceAddress": inbound.service_address,
+            "tags": {"kuma.io/service": format!("db-{}", inbound.port)},
+        }));
+    }
+
+    let networking = json!({
+        "address": "$ADDRESS",
+        "inbound": inbounds,
+        "transparentProxying": {"redirectPortInbound": 15_006, "redirectPortOutbound": 15_001},
+    });
+    let document =
+        json!({"type": "Dataplane", "mesh": "default", "name": "db", "networking": networking});
+    Workload::new("db").transparent().dataplane(document).without_app()
+}
+
+/// Applications may trust `::1` and their host's addresses, as with `samehost` in `pg_hba.conf`.
+#[tokio::test]
+async fn application_does_not_see_its_callers_as_its_own_host() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    let topology = Topology::new()
+        .zone("peer", 1)
+        .workload("peer", database())
+        .manifests(&[&mesh_with_mode("PERMISSIVE")]);
+    let lab = Lab::temporary(topology, Namespaces::new()?).await?;
+    let host = lab.network("db")?;
+    let addresses = format!(
+        "addr add {SECOND_IPV4}/16 dev eth0
+         addr add {IPV6}/64 dev eth0 nodad
+         addr add fd00::3/64 dev eth0 nodad"
+    );
+    host.configure("ip -batch -", &addresses)?;
+    lab.network("peer")?.configure("ip -batch -", "addr add fd00::1/64 dev eth0 nodad")?;
+
+    let mut applications = Vec::new();
+    for inbound in &INBOUNDS {
+        applications.push(host.endpoint((Ipv6Addr::UNSPECIFIED, inbound.port)).listen()?);
+    }
+    lab.up().await?;
+    wait_for_healthy_inbounds(&lab, 4).await?;
+    check_callers(&lab, &applications).await?;
+
+    // The address of the callers is no way into the host.
+    lab.network("peer")?.configure("ip -batch -", &format!("route add 100::6 via {IPV6}"))?;
+    let _ssh = host.endpoint((Ipv6Addr::UNSPECIFIED, 22)).listen()?;
+    let intruder = curl(&lab, "peer", "[100::6]:22").args(["--connect-timeout", "1", "--verbose"]);
+    let output = intruder.run().await?;
+    ensure!(output.stderr.contains("Trying") && !output.stderr.contains("> GET"), "{output}");
+
+    host.configure("ip -batch -", "route del local 100::6 dev lo table local")?;
+    lab.wait_for_log("db-dp", "IPv6 calls fail, because applications cannot reply").await?;
+    wait_for_healthy_inbounds(&lab, 2).await?;
+    lab.cli_on("db", INSTALL).ok().await?;
+    wait_for_healthy_inbounds(&lab, 4).await?;
+
+    set_sysctl(&lab, "db", "ipv6/conf/lo/disable_ipv6", 1).await?;
+    lab.wait_for_log("db-dp", "IPv6 calls fail, because the host uses IPv6").await?;
+    wait_for_healthy_inbounds(&lab, 2).await?;
+    lab.cli_on("db", INSTALL).fails(1, "set net.ipv6.conf.lo.disable_ipv6 to 0").await?;
+
+    set_sysctl(&lab, "db", "ipv6/conf/lo/disable_ipv6", 0).await?;
+    lab.cli_on("db", INSTALL).ok().await?;
+    wait_for_healthy_inbounds(&lab, 4).await?;
+    check_callers(&lab, &applications).await?;
+    lab.finish()
+}
+
+async fn check_callers(lab: &Lab, applications: &[TcpListener]) -> Result<()> {
+    for (inbound, application) in INBOUNDS.iter().zip(applications) {
+        let address: IpAddr = match inbound.address {
+            "" => lab.address("db")?.into(),
+            address => address.parse()?,
+        };
+        let mut client =
+            lab.network("peer")?.enter(|| TcpStream::connect((address, inbound.port)))?;
+        client.write_all(b"plaintext")?;
+
+        let (_, caller) = timeout(HANG_TIMEOUT, application.accept()).await??;
+        assert_eq!(caller.ip().to_canonical().to_string(), inbound.caller, "{}", inbound.port);
+    }
+    Ok(())
+}
+
+/// Waits until the proxy of `db` knows `count` endpoints of its own services.
+async fn wait_for_healthy_inbounds(lab: &Lab, count: u64) -> Result<()> {
+    let healthy = async || {
+        let stats = lab.envoy_stats("db", "db-[0-9]*.membership_healthy$").await?;
+        Ok(stats.values().sum::<u64>())
+    };
+    wait_eq("the number of healthy inbounds", count, &healthy).await
+}
+
+async fn set_sysctl(lab: &Lab, node: &str, name: &str, value: u32) -> Result<()> {
+    let script = format!("echo {value} >/proc/sys/net/{name}");
+    lab.exec(node, "sh").args(["-c", &script]).ok().await?;
+    Ok(())
+}
+
+/// Starts handshakes from the ports 20000 to 20199.
+const ABANDON_HANDSHAKES: &str = r#"
+import socket, sys
+for port in range(20000, 20200):
+    connection = socket.socket()
+    connection.setblocking(False)
+    connection.bind(("", port))
+    connection.connect_ex((sys.argv[1], 8080))
+    connection.close()
+"#;
+
+const IGNORE_REPLIES: &str = "table inet flood {
+    chain input { type filter hook input priority 0; tcp dport 20000-20199 drop; }
+}";
+
+#[tokio::test]
+async fn syn_flood_does_not_block_the_inbounds() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("curl"), Binary("python3"));
+    let topology = Topology::new()
+        .zone("peer", 1)
+        .workload("peer", Workload::new("vm").transparent())
+        .manifests(&[&mesh_with_mode("PERMISSIVE")]);
+    let lab = Lab::temporary(topology, Namespaces::new()?).await?;
+    set_sysctl(&lab, "vm", "core/somaxconn", 4).await?;
+    // Keeps the backlog full for longer than the test waits.
+    set_sysctl(&lab, "vm", "ipv4/tcp_synack_retries", 15).await?;
+    lab.up().await?;
+
+    let vm = lab.address("vm")?.to_string();
+    lab.network("peer")?.configure("nft -f -", IGNORE_REPLIES)?;
+    lab.exec("peer", "python3").args(["-c", ABANDON_HANDSHAKES, &vm]).ok().await?;
+    assert_eq!(instance(&lab, "peer", &format!("{vm}:8080")).await?, "vm");
+
+    let counter = lab.exec("vm", "nstat").args(["-asz", "TcpExtSyncookiesRecv"]).ok().await?;
+    let received = counter.stdout.split_whitespace().nth(2);
+    ensure!(received.is_some_and(|count| count != "0"), "the call needed no cookie: {counter}");
+
+    // Another user could take the port now.
+    lab.stop("vm-dp").await?;
+    let listening = lab.exec("vm", "nft").args(["list", "set", "inet", "higuma", "listening"]);
+    let listening = listening.ok().await?;
+    ensure!(!listening.stdout.contains("elements"), "{listening}");
+    lab.finish()
+}
