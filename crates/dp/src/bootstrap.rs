@@ -6,7 +6,8 @@ mod retry;
 mod rewrite;
 mod select;
 
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 
 use higuma_model::{Capabilities, Kind};
 use serde::Serialize;
@@ -14,6 +15,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::envoy::Version;
+use crate::health::is_own_address;
 use crate::{ControlPlane, ProxyDocument};
 pub use response::Rejection;
 pub(crate) use retry::{LogRateLimiter, failure_backoff, rejection_delay};
@@ -57,6 +59,9 @@ pub struct Request {
     /// How many inbound connections Envoy accepts, if that is limited.
     #[serde(skip)]
     pub max_connections: Option<u64>,
+    /// The `serviceAddress` values of a transparent proxy that belong to this host.
+    #[serde(skip)]
+    pub local_service_addresses: BTreeSet<IpAddr>,
 }
 
 /// The agent and Envoy versions.
@@ -100,12 +105,24 @@ impl Request {
             capabilities: Capabilities::ALL,
             resolver: None,
             max_connections: None,
+            local_service_addresses: local_service_addresses(document),
             version: Versions {
                 higuma_dp: DpVersion { version: env!("CARGO_PKG_VERSION") },
                 envoy,
             },
         }
     }
+}
+
+fn local_service_addresses(document: &ProxyDocument) -> BTreeSet<IpAddr> {
+    let Some(dataplane) = document.dataplane() else { return BTreeSet::new() };
+    if dataplane.networking.transparent().is_none() {
+        return BTreeSet::new();
+    }
+
+    let inbounds = dataplane.networking.inbound.iter();
+    let addresses = inbounds.filter_map(|inbound| inbound.service_address.parse().ok());
+    addresses.filter(|address| is_own_address(*address)).collect()
 }
 
 /// A successful bootstrap response.

@@ -116,6 +116,8 @@ async fn monitor(
 ) -> Infallible {
     let settings = target.settings;
     let mut tracker = HealthTracker::new(settings.healthy_threshold, settings.unhealthy_threshold);
+    // Envoy calls such an application from a loopback address, which cannot follow its address to another host.
+    let local_application = Some(target.application.ip()).filter(|ip| is_own_address(*ip));
     // A restart must not let an instance take over calls that it has never served.
     let is_transparent = target.redirected.is_some() || *on_standby.borrow();
     let mut joining = is_transparent.then(|| Stage::Joining.announce());
@@ -138,7 +140,7 @@ async fn monitor(
         ticks.tick().await;
 
         let has_mtls = !certificates.borrow().is_empty();
-        let mut bypass = find_host_fault(&target).await;
+        let mut bypass = find_host_fault(&target, local_application).await;
         if bypass.is_none() && has_mtls && target.redirected.is_some() {
             bypass = redirect::find_bypass(target.port).await;
         }
@@ -176,10 +178,13 @@ async fn monitor(
 }
 
 /// Returns why the host cannot carry a transparent proxy's calls to `target`, whatever its rules redirect.
-async fn find_host_fault(target: &Target) -> Option<Bypass> {
+async fn find_host_fault(target: &Target, local_application: Option<IpAddr>) -> Option<Bypass> {
     let address = target.redirected?;
     if !is_own_address(address) {
         return Some(Bypass::LostAddress);
+    }
+    if local_application.is_some_and(|ip| !is_own_address(ip)) {
+        return Some(Bypass::LostServiceAddress);
     }
 
     let IpAddr::V6(application) = target.application.ip() else { return None };

@@ -64,6 +64,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use higuma_model::Kind;
 use higuma_model::spec::IpFamilyMode;
+pub use redirect::ipv6::Families;
 
 /// Runs the Envoy of one Dataplane until SIGTERM or SIGINT (`higuma dp run`).
 ///
@@ -90,17 +91,20 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
         (document, Some(reserved_port))
     };
     let transparent = document.dataplane().and_then(|own| own.networking.transparent().cloned());
+    let mut families = Families::Configured;
     if let Some(settings) = &transparent {
         anyhow::ensure!(
             !args.bind_outbounds,
             "a transparent proxy needs no --bind-outbounds: omit it"
         );
+        check_service_addresses(&document)?;
         // A pod gets its rules later.
         if reserved_port.is_none() && !args.kubelet.is_in_pod() {
             redirect::check(settings, args.dns_port).await?;
         }
         if settings.ip_family_mode == IpFamilyMode::UnSpecified && !dns::has_ipv6() {
             document.set_ipv4_only();
+            families = Families::Ipv4Detected;
         }
     }
     let dns_port = transparent.map(|_| args.dns_port);
@@ -110,10 +114,31 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
         health_checks: !args.no_health_checks,
         reserved_port,
         dns_port,
+        families,
         max_inbound_connections: args.max_inbound_connections,
         kubelet: args.kubelet,
     };
     run_proxy(document, args.proxy, Launcher::current_exe(), sidecar).await
+}
+
+/// Rejects the addresses with which the application of a transparent proxy could see its callers as its own host.
+fn check_service_addresses(document: &ProxyDocument) -> anyhow::Result<()> {
+    let Some(dataplane) = document.dataplane() else { return Ok(()) };
+    for inbound in &dataplane.networking.inbound {
+        let Ok(address) = inbound.service_address.parse::<std::net::IpAddr>() else { continue };
+        anyhow::ensure!(
+            !address.is_unspecified(),
+            "serviceAddress (or --service-address) {address} would make all callers appear as \
+             localhost: omit it if the application listens on all addresses"
+        );
+
+        let canonical = address.to_canonical();
+        anyhow::ensure!(
+            address == canonical,
+            "serviceAddress (or --service-address) {address} is an IPv4-mapped address: use {canonical}"
+        );
+    }
+    Ok(())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -27,6 +27,7 @@ use crate::access_log::AccessLogs;
 use crate::bootstrap::{Progress, Request};
 use crate::envoy::{Binary, STOP_TIMEOUT, StartOptions};
 use crate::ports::{Ports, ReservedPort, listeners};
+use crate::redirect::ipv6::Families;
 use crate::redirect::{Inbounds, Stage};
 use crate::settings::Settings;
 use crate::upstream_limit::ProcessLimits;
@@ -69,6 +70,8 @@ pub struct Sidecar {
     pub reserved_port: Option<ReservedPort>,
     /// The port of the DNS proxy. Set for a transparent proxy.
     pub dns_port: Option<u16>,
+    /// The address families of a transparent proxy.
+    pub families: Families,
     /// Overrides the limit that memory and open files allow.
     pub max_inbound_connections: Option<u32>,
     pub kubelet: KubeletArgs,
@@ -422,12 +425,15 @@ impl Proxy {
         }
     }
 
+    /// Lets the ports of a transparent proxy on a VM use SYN cookies, until the future is dropped.
     async fn allow_syn_cookies(&self) -> Infallible {
-        let dataplane = self.document.dataplane();
-        match dataplane.as_ref().and_then(|dataplane| dataplane.networking.transparent()) {
-            Some(settings) => redirect::allow_syn_cookies(settings.redirect_port_inbound).await,
-            None => std::future::pending().await,
+        let mut ports = Vec::from_iter(self.sidecar.dns_port);
+        if let Some(dataplane) = self.document.dataplane()
+            && let Some(settings) = dataplane.networking.transparent()
+        {
+            ports.extend([settings.redirect_port_inbound, settings.redirect_port_outbound]);
         }
+        redirect::allow_syn_cookies(&ports).await
     }
 
     /// Monitors the redirect rules once they are active.
@@ -435,7 +441,7 @@ impl Proxy {
         let mut on_standby = self.on_standby.subscribe();
         // Cannot fail, because the proxy owns the sender.
         drop(on_standby.wait_for(|on_standby| !on_standby).await);
-        redirect::monitor(&self.readiness).await
+        redirect::monitor(&self.readiness, self.sidecar.families).await
     }
 
     /// Mirrors Envoy's readiness in `/ready`.

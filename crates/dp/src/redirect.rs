@@ -539,11 +539,14 @@ pub(crate) async fn wait_until_active(readiness: &watch::Sender<Readiness>) {
 }
 
 /// Reports in the log and in `readiness` whenever the rules are missing, or cannot carry IPv6.
-pub(crate) async fn monitor(readiness: &watch::Sender<Readiness>) -> Infallible {
+pub(crate) async fn monitor(
+    readiness: &watch::Sender<Readiness>,
+    families: ipv6::Families,
+) -> Infallible {
     let mut reported = None;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let problem = find_problem().await;
+        let problem = find_problem(families).await;
         if problem == reported {
             continue;
         }
@@ -562,12 +565,12 @@ pub(crate) async fn monitor(readiness: &watch::Sender<Readiness>) -> Infallible 
     }
 }
 
-async fn find_problem() -> Option<String> {
+async fn find_problem(families: ipv6::Families) -> Option<String> {
     if let Err(error) = check_exempt(ACTIVE_PROBE_PORT).await {
         return Some(format!("traffic bypasses mTLS and permissions: {error}"));
     }
 
-    let fault = ipv6::check_path(ipv6::routable_address()?).await.err()?;
+    let fault = ipv6::check_host(families).await.err()?;
     Some(format!("IPv6 calls fail, because {fault}"))
 }
 
@@ -578,6 +581,10 @@ pub(crate) enum Bypass {
     NoRules,
     #[error("the host no longer has its address: restart the proxy to register the new one")]
     LostAddress,
+    #[error(
+        "the host no longer has its serviceAddress: restart the proxy to call it on another host"
+    )]
+    LostServiceAddress,
     #[error(
         "the redirect rules exclude its port: remove the inbound, or run `higuma install \
          transparent-proxy` without --no-inbound, and without that port in --exclude-inbound-ports"

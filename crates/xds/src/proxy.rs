@@ -32,6 +32,8 @@ pub struct Proxy {
     pub system_roots: Option<Arc<str>>,
     /// The address of its Kubernetes node.
     pub node_address: Option<IpAddr>,
+    /// The `serviceAddress` values of a transparent proxy that belonged to its host when it started.
+    pub local_service_addresses: Vec<IpAddr>,
     /// For an ingress or an egress, the connections that its limits of open files and memory allow.
     pub max_connections: Option<u32>,
     /// Whether Envoy's overload manager limits its inbound connections.
@@ -119,6 +121,7 @@ impl Proxy {
             unwritable_logs: BTreeSet::new(),
             system_roots: None,
             node_address: None,
+            local_service_addresses: Vec::new(),
             max_connections: None,
             limits_connections: false,
             revision: ListenerRevision::V3,

@@ -1,11 +1,12 @@
 //! Parsing and admission of the node metadata that a proxy sends when it connects.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use envoy_types::pb::envoy::config::core::v3::Node;
 use envoy_types::pb::google::protobuf::value::Kind as ValueKind;
 use higuma_api::enforcement::{ENFORCEMENT_KEY, Enforcement, LIMITS_CONNECTIONS_KEY};
+use higuma_model::spec::Inbound;
 use higuma_model::spec::SERVICE_TAG;
 use higuma_model::{
     Admission, Capabilities, Document, Key, Principal, QuotaExceeded, Rejection, RequestId,
@@ -30,6 +31,8 @@ pub(crate) const ACCESS_LOGS_KEY: &str = "higuma.access-logs";
 /// The file with the CAs that the proxy's host trusts, and the address of its Kubernetes node.
 pub(crate) const SYSTEM_ROOTS_KEY: &str = "higuma.system-roots";
 pub(crate) const NODE_ADDRESS_KEY: &str = "higuma.node-address";
+/// The `serviceAddress` values that belong to the proxy's host, separated by commas.
+const LOCAL_SERVICE_ADDRESSES_KEY: &str = "higuma.local-service-addresses";
 /// What the operator of the proxy's host lets policies do. Older agents do not send it.
 const CAPABILITIES_KEY: &str = "higuma.capabilities";
 /// How many connections an ingress or an egress accepts.
@@ -179,10 +182,17 @@ pub(super) fn describe(node: &Node, key: Key, zone: &Zone) -> Proxy {
             .filter(|it| it.len() <= MAX_LOG_PATH_BYTES)
             .map(Into::into),
         node_address: metadata_str(node, NODE_ADDRESS_KEY).and_then(|it| it.parse().ok()),
+        local_service_addresses: local_service_addresses(node),
         max_connections: metadata_str(node, MAX_CONNECTIONS_KEY)
             .and_then(|count| count.parse().ok()),
         ..Proxy::new(key, zone.name.clone())
     }
+}
+
+fn local_service_addresses(node: &Node) -> Vec<IpAddr> {
+    let list = metadata_str(node, LOCAL_SERVICE_ADDRESSES_KEY).unwrap_or_default();
+    let items = list.split(',').take(Inbound::MAX_PER_PROXY);
+    items.filter_map(|item| item.parse().ok()).collect()
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ const RECONNECT_BASE: &str = "0.100s";
 const RECONNECT_MAX: &str = "2s";
 const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
 const DNS_RESOLVER: &str = "typedDnsResolverConfig";
+const LOCAL_SERVICE_ADDRESSES: &str = "higuma.local-service-addresses";
 const SERVER_NAMES: &str = "/staticResources/clusters/0/transportSocket/typedConfig\
     /commonTlsContext/validationContext/matchTypedSubjectAltNames";
 
@@ -53,6 +54,13 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
             std::env::var("HOST_IP").ok().map(|ip| ("higuma.node-address".to_owned(), json!(ip))),
         );
         metadata.extend(request.metrics.map(|addr| ("higuma.metrics".to_owned(), json!(addr))));
+
+        metadata.remove(LOCAL_SERVICE_ADDRESSES);
+        let addresses =
+            Vec::from_iter(request.local_service_addresses.iter().map(ToString::to_string));
+        if !addresses.is_empty() {
+            metadata.insert(LOCAL_SERVICE_ADDRESSES.to_owned(), json!(addresses.join(",")));
+        }
     }
     limit_connections(config, request);
     let Some(services) = config.pointer_mut("/dynamicResources/adsConfig/grpcServices") else {

@@ -41,7 +41,7 @@ pub(super) enum Announcement {
     Registered,
     /// The zone has confirmed the deregistration of this proxy. This does not expire.
     Deregistered,
-    /// The proxy holds the inbound port in the destination's address family, so no other user can.
+    /// The proxy holds the destination's port in that address family, so no other user can.
     Listening,
     NotListening,
 }
@@ -152,28 +152,36 @@ impl Inbounds {
     }
 }
 
-/// Lets the inbound `port` use SYN cookies while this user listens on it, until the future is dropped. Without them, a
-/// flood of handshakes to one inbound would block all.
-pub(crate) async fn allow_syn_cookies(port: u16) -> Infallible {
-    struct Withdrawal;
-
-    impl Drop for Withdrawal {
-        fn drop(&mut self) {
-            for ip in LOOPBACK_ADDRESSES {
-                Announcement::NotListening.send(SocketAddr::new(ip, NOWHERE.port()));
-            }
-        }
+/// Lets each of the `ports` use SYN cookies while this user listens on it, until the future is dropped. Without them,
+/// one client's flood of handshakes would block all redirected connections.
+pub(crate) async fn allow_syn_cookies(ports: &[u16]) -> Infallible {
+    let mut addresses = Vec::new();
+    for ip in LOOPBACK_ADDRESSES {
+        addresses.extend(ports.iter().map(|port| SocketAddr::new(ip, *port)));
     }
 
-    let _withdrawal = Withdrawal;
+    let listeners = WithdrawOnDrop { addresses };
     let uid = rustix::process::geteuid().as_raw();
     loop {
-        for ip in LOOPBACK_ADDRESSES {
-            if listener_owner(SocketAddr::new(ip, port)) == Some(uid) {
-                Announcement::Listening.send(SocketAddr::new(ip, NOWHERE.port()));
+        for address in &listeners.addresses {
+            if listener_owner(*address) == Some(uid) {
+                Announcement::Listening.send(*address);
             }
         }
         tokio::time::sleep(LISTENING_INTERVAL).await;
+    }
+}
+
+/// Withdraws [`Announcement::Listening`] when it is dropped.
+struct WithdrawOnDrop {
+    addresses: Vec<SocketAddr>,
+}
+
+impl Drop for WithdrawOnDrop {
+    fn drop(&mut self) {
+        for address in &self.addresses {
+            Announcement::NotListening.send(*address);
+        }
     }
 }
 

@@ -23,24 +23,44 @@ pub(crate) enum Fault {
         "the host uses IPv6, but its loopback interface lacks ::1: set \
          net.ipv6.conf.lo.disable_ipv6 to 0, then run `higuma install transparent-proxy` again"
     )]
-    NoLoopback,
+    DisabledOnLoopback,
     #[error(
         "applications cannot reply to {IPV6_CALLER}: run `higuma install transparent-proxy` again to \
          restore its route, and let the firewall accept all loopback traffic"
     )]
-    NoReplies,
+    RepliesLost,
+    #[error(
+        "the host got IPv6 after the proxy had started: run `higuma install transparent-proxy` again, \
+         and restart the proxy"
+    )]
+    EnabledAfterStart,
 }
 
-/// Returns one of the host's addresses that are neither loopback nor link-local.
-pub(super) fn routable_address() -> Option<Ipv6Addr> {
-    addresses().into_iter().find(is_routable)
+/// The address families in which a transparent proxy listens.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Families {
+    /// Those that its Dataplane asks for.
+    #[default]
+    Configured,
+    /// Only IPv4, because the host had no IPv6 when it started.
+    Ipv4Detected,
+}
+
+/// Checks that IPv6 calls can pass through the proxy, if the host has a routable address.
+pub(super) async fn check_host(families: Families) -> Result<(), Fault> {
+    let Some(address) = routable_address() else { return Ok(()) };
+    check_loopback()?;
+    if families == Families::Ipv4Detected {
+        return Err(Fault::EnabledAfterStart);
+    }
+    check_path(address).await
 }
 
 /// Fails if the host uses IPv6, but not on its loopback interface.
 pub(super) fn check_loopback() -> Result<(), Fault> {
     let addresses = addresses();
     if addresses.iter().any(is_routable) && !addresses.contains(&Ipv6Addr::LOCALHOST) {
-        return Err(Fault::NoLoopback);
+        return Err(Fault::DisabledOnLoopback);
     }
     Ok(())
 }
@@ -74,7 +94,7 @@ pub(crate) async fn check_path(address: Ipv6Addr) -> Result<(), Fault> {
 
     match tokio::time::timeout(PROBE_TIMEOUT, socket.connect(destination)).await {
         Ok(_) => Ok(()),
-        Err(_) => Err(Fault::NoReplies),
+        Err(_) => Err(Fault::RepliesLost),
     }
 }
 
@@ -88,6 +108,10 @@ fn addresses() -> Vec<Ipv6Addr> {
         }
     }
     addresses
+}
+
+fn routable_address() -> Option<Ipv6Addr> {
+    addresses().into_iter().find(is_routable)
 }
 
 fn is_routable(address: &Ipv6Addr) -> bool {

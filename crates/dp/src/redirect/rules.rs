@@ -19,6 +19,9 @@ const NOT_SYN: &str = "tcp flags & (syn | ack) != syn return";
 /// The VIPs: 240.0.0.0/4 without the broadcast address.
 const VIPS: &str = "240.0.0.0-255.255.255.254";
 
+/// The address from which applications get the proxy's IPv4 connections.
+const IPV4_CALLER: IpAddr = TransparentProxying::source_for(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+
 /// A port of the VIPs that refuses the proxy's connections whenever the rules are installed.
 pub(super) const INSTALLED_PROBE_PORT: u16 = 9;
 /// Like [`INSTALLED_PROBE_PORT`], but it does not respond while the rules are on standby.
@@ -38,7 +41,7 @@ table inet higuma {
   set ports { type inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
   set permissive { type pkt_type; flags dynamic, timeout; timeout 90s; size 8; }
   set registered { type inet_service; flags dynamic, timeout; timeout 6m; size 65535; }
-  set listening { type nf_proto; flags dynamic, timeout; timeout 2s; size 8; }
+  set listening { type nf_proto . inet_service; flags dynamic, timeout; timeout 2s; size 256; }
   set deregistered { type pkt_type; flags dynamic; size 8; }
 }
 flush table inet higuma
@@ -213,8 +216,13 @@ impl Rules {
             Chain::new("track_input", "filter hook prerouting priority -310", track_input),
             Chain::new("track_output", "filter hook output priority -310", track_output),
             Chain::new("guard", "filter hook output priority -95", self.guard_chain()),
-            Chain::new("source", "nat hook postrouting priority srcnat", self.source_chain()),
-            Chain::new("source_guard", "filter hook prerouting priority raw", source_guard_chain()),
+            Chain::new("source", "nat hook postrouting priority -110", self.source_chain()),
+            Chain::new(
+                "source_guard",
+                "filter hook postrouting priority 1000",
+                self.source_guard_chain(),
+            ),
+            Chain::new("caller_guard", "filter hook prerouting priority raw", caller_guard_chain()),
         ];
         format!("{RESET}{}", add_chains(&chains))
     }
@@ -407,15 +415,24 @@ impl Rules {
         format!("{sets}{}", add_chains(&[chain]))
     }
 
-    /// Overrides the host's `notrack` rules for the proxy's own ports and the VIPs.
+    /// Overrides the host's `notrack` rules for the proxy's own ports, the VIPs, and its calls to applications.
     fn track_proxy_chain(&self) -> Vec<String> {
         let Self { inbound_port, outbound_port, dns_port, .. } = self;
         let ports = format!("{{ {inbound_port}, {outbound_port}, {dns_port} }}");
-        vec![
+        let mut rules = vec![
             track(&format!("meta l4proto {{ tcp, udp }} th sport {ports}")),
             track(&format!("oif lo tcp dport {ports}")),
             track(&format!("ip daddr {VIPS} meta l4proto tcp")),
-        ]
+            "meta l4proto != tcp return".to_owned(),
+            track(&format!("ip saddr {IPV4_CALLER}")),
+            track(&format!("ip daddr {IPV4_CALLER}")),
+            track(&format!("ip6 daddr {IPV6_CALLER}")),
+        ];
+        // The last packets of a closed socket have no owner, so this cannot be limited to the proxy's user.
+        for TrustedSource { condition, .. } in trusted_sources() {
+            rules.push(track(&condition));
+        }
+        rules
     }
 
     /// The proxy calls the application from a loopback address, which cannot be routed to a container.
@@ -458,7 +475,8 @@ impl Rules {
             actions
         };
 
-        let on_family = |verb: &str| vec![format!("{verb} @listening {{ meta nfproto }}")];
+        let on_listener =
+            |verb: &str| vec![format!("{verb} @listening {{ meta nfproto . udp dport }}")];
 
         let mut rules = Vec::new();
         for (announcement, actions) in [
@@ -468,8 +486,8 @@ impl Rules {
             (Announcement::Strict, on_flag("delete", "permissive")),
             (Announcement::Registered, on_registration("update", "delete")),
             (Announcement::Deregistered, on_registration("delete", "add")),
-            (Announcement::Listening, on_family("update")),
-            (Announcement::NotListening, on_family("delete")),
+            (Announcement::Listening, on_listener("update")),
+            (Announcement::NotListening, on_listener("delete")),
         ] {
             let length = UDP_HEADER_BYTES + announcement.payload_bytes();
             let datagram = format!("udp length {length} meta skuid {}", self.proxy_uid);
@@ -531,19 +549,24 @@ impl Rules {
         rules
     }
 
-    /// Hides the addresses that applications may trust: `::1`, which is all that the proxy can bind over IPv6, and the
-    /// host's own, which it gets unless it binds one.
+    /// Decides how applications see the proxy, before the host's own rules can masquerade it.
     fn source_chain(&self) -> Vec<String> {
         let proxy = format!("meta skuid {} meta l4proto tcp", self.proxy_uid);
-        let v4 = TransparentProxying::source_for(Ipv4Addr::UNSPECIFIED.into());
-        let v6 = TransparentProxying::source_for(Ipv6Addr::UNSPECIFIED.into());
-        let priority = TransparentProxying::APPLICATION_PRIORITY;
-        let to_local_application = format!("{proxy} meta priority 0:{priority} oif lo");
-        vec![
-            format!("{proxy} ip6 saddr {v6} ip6 daddr != {v6} snat ip6 to {IPV6_CALLER}"),
-            format!("{to_local_application} ip daddr != 127.0.0.0/8 snat ip to {v4}"),
-            format!("{to_local_application} ip6 daddr != {v6} snat ip6 to {IPV6_CALLER}"),
-        ]
+        let mut rules = vec![format!("{proxy} ip saddr {IPV4_CALLER}/31 snat ip to ip saddr")];
+        for TrustedSource { condition, translation } in trusted_sources() {
+            rules.push(format!("{proxy} {condition} {translation}"));
+        }
+        rules
+    }
+
+    /// Drops the connections that have avoided the [translation](Self::source_chain), as by reusing a connection tracking entry.
+    fn source_guard_chain(&self) -> Vec<String> {
+        let proxy = format!("meta skuid {} meta l4proto tcp", self.proxy_uid);
+        let mut rules = vec![NOT_SYN.to_owned()];
+        for TrustedSource { condition, .. } in trusted_sources() {
+            rules.push(format!("{proxy} {condition} drop"));
+        }
+        rules
     }
 
     /// Redirects the calls that only the proxy can serve, before the host's own translations.
@@ -672,7 +695,7 @@ impl Rules {
         // A pod has no other users.
         if self.platform == Platform::Host {
             rules.push(format!("meta skuid {uid} return"));
-            rules.push(format!("tcp sport {inbound_port} meta nfproto @listening return"));
+            rules.push("meta nfproto . tcp sport @listening return".to_owned());
             rules.push(format!(
                 "tcp flags & (syn | ack) == syn | ack tcp sport {ports} {is_reply} drop"
             ));
@@ -695,8 +718,35 @@ impl Exclusions {
     }
 }
 
+/// Packets from the proxy to an application, with a source address that the application may trust.
+struct TrustedSource {
+    condition: String,
+    /// The statement that hides the address.
+    translation: String,
+}
+
+/// Over IPv6, the proxy can bind only `::1`. If it binds no address, it gets one of the host's own.
+fn trusted_sources() -> [TrustedSource; 3] {
+    let priority = TransparentProxying::APPLICATION_PRIORITY;
+    let is_unbound = format!("meta priority 0:{priority} oif lo");
+    [
+        TrustedSource {
+            condition: "ip6 saddr ::1 ip6 daddr != ::1".to_owned(),
+            translation: format!("snat ip6 to {IPV6_CALLER}"),
+        },
+        TrustedSource {
+            condition: format!("{is_unbound} ip saddr != 127.0.0.0/8"),
+            translation: format!("snat ip to {IPV4_CALLER}"),
+        },
+        TrustedSource {
+            condition: format!("{is_unbound} ip6 saddr != {{ ::1, {IPV6_CALLER} }}"),
+            translation: format!("snat ip6 to {IPV6_CALLER}"),
+        },
+    ]
+}
+
 /// Keeps neighbors from reaching the host at [`IPV6_CALLER`], which its firewall does not know.
-fn source_guard_chain() -> Vec<String> {
+fn caller_guard_chain() -> Vec<String> {
     vec![format!("iif != lo ip6 daddr {IPV6_CALLER} drop")]
 }
 

@@ -160,9 +160,10 @@ impl Sidecar<'_> {
             return cluster;
         }
 
-        // The application must not see its callers as its own host. Only the host knows all of its addresses.
+        // The application must not see its callers as its own host. A loopback source also lets the kernel reuse ports
+        // at once. Otherwise the rules take over, in case the host gets that address later.
         let (ip, _) = address;
-        if self.declares_address(ip) {
+        if self.declares_address(ip) || self.proxy.local_service_addresses.contains(&ip) {
             cluster.source = Some(TransparentProxying::source_for(ip));
         } else {
             cluster.socket_priority = Some(TransparentProxying::APPLICATION_PRIORITY);

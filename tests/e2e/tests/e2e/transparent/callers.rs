@@ -4,16 +4,30 @@ use std::io::Write as _;
 use std::net::{IpAddr, Ipv6Addr, TcpStream};
 
 use higuma_e2e::*;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::install::mesh_with_mode;
-use super::instance;
 use crate::support::{ExecExt as _, wait_eq};
 
 const INSTALL: &str = "install transparent-proxy --proxy-user 5678 --no-persist";
 const SECOND_IPV4: &str = "10.77.1.201";
 const IPV6: &str = "fd00::2";
+/// The host gets these addresses only after its proxy has started.
+const LATE_IPV4: &str = "10.77.1.202";
+const LATE_IPV6: &str = "fd00::4";
+
+/// Common rules of a host, which would keep the proxy's source address from being translated, or replace it.
+const HOST_RULES: [&str; 2] = [
+    "table inet untracked {
+        chain output { type filter hook output priority raw; oif lo notrack; }
+        chain prerouting { type filter hook prerouting priority raw; iif lo notrack; }
+    }",
+    "table inet gateway {
+        chain postrouting { type nat hook postrouting priority srcnat; masquerade; }
+    }",
+];
 
 /// An inbound of the workload `db`, whose application listens on all addresses.
 struct Inbound {
@@ -25,11 +39,13 @@ struct Inbound {
     caller: &'static str,
 }
 
-const INBOUNDS: [Inbound; 4] = [
+const INBOUNDS: [Inbound; 6] = [
     Inbound { port: 7000, address: "", service_address: SECOND_IPV4, caller: "127.0.0.6" },
     Inbound { port: 7001, address: "", service_address: "fd00::3", caller: "100::6" },
     Inbound { port: 7002, address: IPV6, service_address: SECOND_IPV4, caller: "127.0.0.6" },
     Inbound { port: 7003, address: IPV6, service_address: "", caller: "100::6" },
+    Inbound { port: 7004, address: "", service_address: LATE_IPV4, caller: "127.0.0.6" },
+    Inbound { port: 7005, address: "", service_address: LATE_IPV6, caller: "100::6" },
 ];
 
 fn database() -> Workload {
@@ -77,7 +93,17 @@ async fn application_does_not_see_its_callers_as_its_own_host() -> Result<()> {
     }
     lab.up().await?;
     wait_for_healthy_inbounds(&lab, 4).await?;
+    let late = format!("addr add {LATE_IPV4}/16 dev eth0\naddr add {LATE_IPV6}/64 dev eth0 nodad");
+    host.configure("ip -batch -", &late)?;
+    wait_for_healthy_inbounds(&lab, 6).await?;
+
     check_callers(&lab, &applications).await?;
+    for rules in HOST_RULES {
+        host.configure("nft -f -", rules)?;
+        check_callers(&lab, &applications).await?;
+    }
+    host.configure("nft -f -", "delete table inet gateway")?;
+    check_port_reuse(&lab, &applications[0]).await?;
 
     // The address of the callers is no way into the host.
     lab.network("peer")?.configure("ip -batch -", &format!("route add 100::6 via {IPV6}"))?;
@@ -88,20 +114,52 @@ async fn application_does_not_see_its_callers_as_its_own_host() -> Result<()> {
 
     host.configure("ip -batch -", "route del local 100::6 dev lo table local")?;
     lab.wait_for_log("db-dp", "IPv6 calls fail, because applications cannot reply").await?;
-    wait_for_healthy_inbounds(&lab, 2).await?;
+    wait_for_healthy_inbounds(&lab, 3).await?;
     lab.cli_on("db", INSTALL).ok().await?;
-    wait_for_healthy_inbounds(&lab, 4).await?;
+    wait_for_healthy_inbounds(&lab, 6).await?;
 
     set_sysctl(&lab, "db", "ipv6/conf/lo/disable_ipv6", 1).await?;
     lab.wait_for_log("db-dp", "IPv6 calls fail, because the host uses IPv6").await?;
-    wait_for_healthy_inbounds(&lab, 2).await?;
+    wait_for_healthy_inbounds(&lab, 3).await?;
     lab.cli_on("db", INSTALL).fails(1, "set net.ipv6.conf.lo.disable_ipv6 to 0").await?;
 
     set_sysctl(&lab, "db", "ipv6/conf/lo/disable_ipv6", 0).await?;
     lab.cli_on("db", INSTALL).ok().await?;
-    wait_for_healthy_inbounds(&lab, 4).await?;
+    wait_for_healthy_inbounds(&lab, 6).await?;
     check_callers(&lab, &applications).await?;
+
+    host.configure("ip -batch -", &format!("addr del {SECOND_IPV4}/16 dev eth0"))?;
+    lab.wait_for_log("db-dp", "the host no longer has its serviceAddress").await?;
     lab.finish()
+}
+
+#[tokio::test]
+async fn proxy_reports_ipv6_that_was_enabled_after_its_start() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    let topology =
+        Topology::new().zone("peer", 1).workload("peer", Workload::new("vm").transparent());
+    let lab = Lab::temporary(topology, Namespaces::new()?).await?;
+    set_sysctl(&lab, "vm", "ipv6/conf/all/disable_ipv6", 1).await?;
+    lab.up().await?;
+
+    set_sysctl(&lab, "vm", "ipv6/conf/all/disable_ipv6", 0).await?;
+    lab.network("vm")?.configure("ip -batch -", &format!("addr add {IPV6}/64 dev eth0 nodad"))?;
+    lab.wait_for_log("vm-dp", "the host got IPv6 after the proxy had started").await?;
+    lab.finish()
+}
+
+/// Checks that the proxy's socket has a loopback address, for which the kernel reuses the ports of closed connections.
+/// Otherwise all callers together could open only about 470 connections per second.
+async fn check_port_reuse(lab: &Lab, application: &TcpListener) -> Result<()> {
+    let inbound = lab.endpoint("peer", "db", INBOUNDS[0].port)?;
+    let mut client = inbound.connect().await?;
+    client.write_all(b"plaintext").await?;
+    let _connection = timeout(HANG_TIMEOUT, application.accept()).await??;
+
+    let destination = format!("{SECOND_IPV4}:{}", INBOUNDS[0].port);
+    let sockets = lab.exec("db", "ss").args(["-nt", "state", "established", "dst", &destination]);
+    sockets.ok().await?.assert_stdout("127.0.0.6:");
+    Ok(())
 }
 
 async fn check_callers(lab: &Lab, applications: &[TcpListener]) -> Result<()> {
@@ -159,23 +217,29 @@ async fn syn_flood_does_not_block_the_inbounds() -> Result<()> {
         .manifests(&[&mesh_with_mode("PERMISSIVE")]);
     let lab = Lab::temporary(topology, Namespaces::new()?).await?;
     set_sysctl(&lab, "vm", "core/somaxconn", 4).await?;
-    // Keeps the backlog full for longer than the test waits.
-    set_sysctl(&lab, "vm", "ipv4/tcp_synack_retries", 15).await?;
     lab.up().await?;
 
     let vm = lab.address("vm")?.to_string();
     lab.network("peer")?.configure("nft -f -", IGNORE_REPLIES)?;
-    lab.exec("peer", "python3").args(["-c", ABANDON_HANDSHAKES, &vm]).ok().await?;
-    assert_eq!(instance(&lab, "peer", &format!("{vm}:8080")).await?, "vm");
 
-    let counter = lab.exec("vm", "nstat").args(["-asz", "TcpExtSyncookiesRecv"]).ok().await?;
-    let received = counter.stdout.split_whitespace().nth(2);
-    ensure!(received.is_some_and(|count| count != "0"), "the call needed no cookie: {counter}");
+    // The kernel soon expires the handshakes of a full backlog, so a slow attempt may need no cookie.
+    eventually("a call gets through with a SYN cookie", || async {
+        lab.exec("peer", "python3").args(["-c", ABANDON_HANDSHAKES, &vm]).ok().await?;
+        curl(&lab, "peer", &format!("{vm}:8080")).args(["--fail"]).ok().await?;
 
-    // Another user could take the port now.
+        let counter = lab.exec("vm", "nstat").args(["-asz", "TcpExtSyncookiesRecv"]).ok().await?;
+        let received = counter.stdout.split_whitespace().nth(2);
+        ensure!(received.is_some_and(|count| count != "0"), "the call used none: {counter}");
+        Ok(())
+    })
+    .await?;
+
+    let list = || lab.exec("vm", "nft").args(["list", "set", "inet", "higuma", "listening"]);
+    eventually("outbound connections get cookies too", || list().prints("ipv4 . 15001")).await?;
+
+    // Another user could take the ports now.
     lab.stop("vm-dp").await?;
-    let listening = lab.exec("vm", "nft").args(["list", "set", "inet", "higuma", "listening"]);
-    let listening = listening.ok().await?;
+    let listening = list().ok().await?;
     ensure!(!listening.stdout.contains("elements"), "{listening}");
     lab.finish()
 }

@@ -257,7 +257,7 @@ async fn syn_cookies_do_not_let_another_user_intercept_connections() -> Result<(
 }
 
 #[tokio::test]
-async fn proxy_refuses_an_ipv6_address_for_an_ipv4_application() -> Result<()> {
+async fn proxy_refuses_addresses_that_do_not_suit_its_application() -> Result<()> {
     require!(Namespaces, Binary("nft"));
     let lab = hosts().await?;
     let network = lab.network("vm")?;
@@ -273,6 +273,14 @@ async fn proxy_refuses_an_ipv6_address_for_an_ipv4_application() -> Result<()> {
             let output = as_proxy.args(command.split(' ')).exits(1).await?;
             output.assert_stderr("set --address to an IPv4 address");
         }
+    }
+
+    for (address, error) in
+        [("0.0.0.0", "omit it"), ("::", "omit it"), ("::ffff:10.0.0.1", "use 10.0.0.1")]
+    {
+        let as_proxy = lab.exec("vm", "setpriv").args(["--reuid=5678"]).args([binary()?]);
+        let command = as_proxy.args(dp.split(' ')).args(["--service-address", address]);
+        command.fails(1, error).await?;
     }
     lab.finish()
 }
