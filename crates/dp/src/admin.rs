@@ -56,6 +56,10 @@ pub enum AdminError {
          see the log or `higuma inspect dataplanes`"
     )]
     ListenersRejected,
+    #[error(
+        "Envoy failed to listen on {0}: stop any other process that uses the port, and see the log"
+    )]
+    NotListening(SocketAddr),
 }
 
 /// The address of Envoy's admin interface.
@@ -115,6 +119,25 @@ impl Admin {
             return Err(AdminError::NotLive(String::from_utf8_lossy(&state).trim().to_owned()));
         }
         self.stats(LISTENER_STATS).await?.check_listeners(from_control_plane)
+    }
+
+    /// Checks that none of `addresses` was left out of a partly rejected update. Envoy is ready without them once it has
+    /// accepted another. Without a rejection, a missing listener is one that a patch has removed.
+    pub(crate) async fn check_listening(&self, addresses: &[SocketAddr]) -> Result<(), AdminError> {
+        let stats = self.stats(LISTENER_STATS).await?;
+        if stats.value("listener_manager.lds.update_rejected") == 0 {
+            return Ok(());
+        }
+
+        // Each line is `NAME::ADDRESS`.
+        let page = self.page("/listeners", MAX_CLUSTER_STATS_BYTES).await?;
+        for address in addresses {
+            let suffix = format!("::{address}");
+            if !page.lines().any(|line| line.ends_with(&suffix)) {
+                return Err(AdminError::NotListening(*address));
+            }
+        }
+        Ok(())
     }
 
     /// Makes Envoy reopen its access log files before it next writes to them.
@@ -254,16 +277,17 @@ struct Stat {
 }
 
 impl Stats {
+    fn value(&self, name: &str) -> u64 {
+        let stat = self.stats.iter().find(|stat| stat.name == name);
+        stat.map_or(0, |stat| stat.value)
+    }
+
     fn check_listeners(&self, from_control_plane: bool) -> Result<(), AdminError> {
-        let value = |name: &str| {
-            let stat = self.stats.iter().find(|stat| stat.name == name);
-            stat.map_or(0, |stat| stat.value)
-        };
-        if value("listener_manager.workers_started") == 0 {
+        if self.value("listener_manager.workers_started") == 0 {
             return Err(AdminError::NoWorkers);
         }
-        if from_control_plane && value("listener_manager.lds.update_success") == 0 {
-            if value("listener_manager.lds.update_rejected") > 0 {
+        if from_control_plane && self.value("listener_manager.lds.update_success") == 0 {
+            if self.value("listener_manager.lds.update_rejected") > 0 {
                 return Err(AdminError::ListenersRejected);
             }
             return Err(AdminError::NoListeners);

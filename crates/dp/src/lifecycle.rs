@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::io::PipeWriter;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Mutex;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use futures::FutureExt as _;
@@ -24,9 +24,10 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::access_log::AccessLogs;
+use crate::admin::AdminError;
 use crate::bootstrap::{Progress, Request};
 use crate::envoy::{Binary, STOP_TIMEOUT, StartOptions};
-use crate::ports::{Ports, ReservedPort, listeners};
+use crate::ports::{Ports, ReservedPort, essential_listeners, listeners};
 use crate::redirect::ipv6::Families;
 use crate::redirect::{Inbounds, Stage};
 use crate::settings::Settings;
@@ -45,6 +46,8 @@ use metrics::ProxyMetrics;
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Poll interval once Envoy is ready. It loses readiness only if it hangs.
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the zone has to replace a rejected listener, as it does if a patch has broken that.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeouts of the steps of a graceful shutdown, other than draining.
 const SHUTDOWN_STEPS: Duration = LEAVE_TIMEOUT
     .saturating_add(RECONNECT_TIMEOUT)
@@ -374,7 +377,7 @@ impl Proxy {
                 self.set_not_ready("exited");
                 anyhow::bail!("{}", exit?);
             }
-            never = self.watch_readiness(probe.0, probe.1) => match never {},
+            error = self.watch_readiness(probe.0, probe.1) => return Err(error.into()),
             never = rejections => match never {},
             never = replicas => match never {},
             Some(never) = &mut limiter => match never {},
@@ -444,11 +447,28 @@ impl Proxy {
         redirect::monitor(&self.readiness, self.sidecar.families).await
     }
 
-    /// Mirrors Envoy's readiness in `/ready`.
-    async fn watch_readiness(&self, admin: Admin, dynamic: bool) -> Infallible {
+    /// Mirrors Envoy's readiness in `/ready`. Resolves only if Envoy has lost one of its ports to another process since the
+    /// agent checked them, because it would not try again.
+    async fn watch_readiness(&self, admin: Admin, dynamic: bool) -> AdminError {
+        let mut unconfirmed = essential_listeners(&self.document);
+        let mut listen_deadline = None;
         let mut previous = None;
         loop {
-            let current = admin.ready(dynamic).await;
+            let mut current = admin.ready(dynamic).await;
+            if current.is_ok() && !unconfirmed.is_empty() {
+                current = admin.check_listening(&unconfirmed).await;
+            }
+            match &current {
+                Ok(()) => unconfirmed.clear(),
+                Err(error @ AdminError::NotListening(_)) => {
+                    let now = Instant::now();
+                    if now > *listen_deadline.get_or_insert(now + LISTEN_TIMEOUT) {
+                        return error.clone();
+                    }
+                }
+                Err(_) => {}
+            }
+
             if previous.as_ref() != Some(&current) {
                 if current.is_ok() && self.sidecar.dns_port.is_some() {
                     if let Some(inbounds) = &self.agent.inbounds {

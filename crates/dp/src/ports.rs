@@ -78,6 +78,23 @@ pub(crate) fn listeners(document: &ProxyDocument) -> Vec<Listener> {
     inbounds.chain(outbounds).filter(is_bound).chain(probes).chain(redirects).collect()
 }
 
+/// Returns the addresses without which a sidecar cannot serve its callers, or a transparent one its host.
+pub(crate) fn essential_listeners(document: &ProxyDocument) -> Vec<SocketAddr> {
+    let networking = document.dataplane().unwrap_or_default().networking;
+    if let Some(settings) = networking.transparent() {
+        return settings.listeners().map(|(_, ip, port)| SocketAddr::new(ip, port)).collect();
+    }
+
+    let mut addresses = Vec::new();
+    for inbound in networking.inbound.iter().filter(|inbound| !inbound.is_unused()) {
+        let host = if inbound.address.is_empty() { &networking.address } else { &inbound.address };
+        if let Ok(ip) = host.parse() {
+            addresses.push(SocketAddr::new(ip, inbound.port));
+        }
+    }
+    addresses
+}
+
 /// A port conflict.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PortError {

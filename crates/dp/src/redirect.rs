@@ -67,6 +67,11 @@ impl InstallArgs {
         args
     }
 
+    /// Returns whether these are the flags with which the unit restores the rules, at boot or after a firewall's reload.
+    fn restores_rules(&self) -> bool {
+        self.no_persist && !self.standby && !self.wait
+    }
+
     fn rules(&self) -> Result<Rules> {
         let proxy_uid = host::uid(&self.proxy_user).context("--proxy-user")?;
         ensure!(
@@ -210,9 +215,11 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     host::check_privileges()?;
     host::check_no_kuma_rules()?;
     host::check_vips_are_unused()?;
-    ipv6::check_loopback().context("nothing was changed")?;
-    if rules.platform == Platform::Host {
-        host::check_syn_cookies()?;
+    match check_kernel_settings(&rules) {
+        Ok(()) => {}
+        // Without any rules, the applications would accept plaintext from anyone.
+        Err(error) if args.restores_rules() => notes.push(format!("warning: {error}")),
+        Err(error) => bail!("{error}. Nothing was changed"),
     }
     if args.standby && host::redirects_traffic() {
         let output = "transparent proxy is already installed, so nothing was changed".to_owned();
@@ -282,7 +289,9 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         added.then(|| Route::REDIRECTED_VIPS.change(Change::Remove)).transpose()?;
         return Err(error.context("nothing was changed"));
     }
-    ipv6::add_route().context("the rules are installed, but IPv6 calls can fail")?;
+    if ipv6::check_loopback().is_ok() {
+        ipv6::add_route().context("the rules are installed, but IPv6 calls can fail")?;
+    }
 
     if rules.platform == Platform::Host && !Stage::Serving.is_announced(rules.proxy_uid)? {
         host::nft(&["-f", "-"], rules::FORGET_MODE)?;
@@ -327,6 +336,15 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         notes.push(format!("Connections fail unless `higuma dp run` runs as user {user}."));
     }
     Ok(Outcome { output: "transparent proxy installed".to_owned(), notes })
+}
+
+/// Fails if a sysctl would break some of the redirected calls.
+fn check_kernel_settings(rules: &Rules) -> Result<()> {
+    ipv6::check_loopback()?;
+    if rules.platform == Platform::Host {
+        host::check_syn_cookies()?;
+    }
+    Ok(())
 }
 
 /// Adds those of the optional rules that the kernel supports. `load` runs a script with `nft`.

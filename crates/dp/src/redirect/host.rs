@@ -185,7 +185,7 @@ pub(super) fn check_syn_cookies() -> Result<()> {
     ensure!(
         read("/proc/sys/net/ipv4/tcp_syncookies").trim() != "2",
         "this host always uses SYN cookies, with which the rules cannot tell the proxy from another \
-         user: set net.ipv4.tcp_syncookies to 1. Nothing was changed"
+         user: set net.ipv4.tcp_syncookies to 1"
     );
     Ok(())
 }

@@ -6,11 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Mutex;
 use std::time::Duration;
 
 use prost::{DecodeError, Message};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::health::listener_owner;
 use crate::lock;
@@ -23,6 +25,9 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 const LISTENING_INTERVAL: Duration = Duration::from_millis(500);
 const LOOPBACK_ADDRESSES: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+/// The agent keeps a connection to this address. The kernel closes that however the agent exits, and the rules then ignore
+/// [`Announcement::Listening`] at once, before another user can take the ports.
+pub(super) const LIVENESS_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 150, 6, 8);
 /// Starts the name of the filter chain that passes the connections to undeclared ports through.
 const PASSTHROUGH_CHAIN: &str = "inbound:passthrough:";
 /// The discard port. The mode needs no particular destination.
@@ -43,7 +48,6 @@ pub(super) enum Announcement {
     Deregistered,
     /// The proxy holds the destination's port in that address family, so no other user can.
     Listening,
-    NotListening,
 }
 
 impl Announcement {
@@ -152,18 +156,25 @@ impl Inbounds {
     }
 }
 
-/// Lets each of the `ports` use SYN cookies while this user listens on it, until the future is dropped. Without them,
-/// one client's flood of handshakes would block all redirected connections.
+/// Lets each of the `ports` use SYN cookies while this user listens on it, until the future is dropped or the process
+/// is killed. Without them, one client's flood of handshakes would block all redirected connections.
 pub(crate) async fn allow_syn_cookies(ports: &[u16]) -> Infallible {
     let mut addresses = Vec::new();
     for ip in LOOPBACK_ADDRESSES {
         addresses.extend(ports.iter().map(|port| SocketAddr::new(ip, *port)));
     }
 
-    let listeners = WithdrawOnDrop { addresses };
+    let _connection = match open_liveness_connection().await {
+        Ok(connection) => connection,
+        Err(error) => {
+            tracing::warn!(%error, "redirected connections get no SYN cookies");
+            return std::future::pending().await;
+        }
+    };
+
     let uid = rustix::process::geteuid().as_raw();
     loop {
-        for address in &listeners.addresses {
+        for address in &addresses {
             if listener_owner(*address) == Some(uid) {
                 Announcement::Listening.send(*address);
             }
@@ -172,15 +183,14 @@ pub(crate) async fn allow_syn_cookies(ports: &[u16]) -> Infallible {
     }
 }
 
-/// Withdraws [`Announcement::Listening`] when it is dropped.
-struct WithdrawOnDrop {
-    addresses: Vec<SocketAddr>,
-}
-
-impl Drop for WithdrawOnDrop {
-    fn drop(&mut self) {
-        for address in &self.addresses {
-            Announcement::NotListening.send(*address);
+/// Returns both ends of a connection to [`LIVENESS_ADDRESS`].
+async fn open_liveness_connection() -> io::Result<[TcpStream; 2]> {
+    let listener = TcpListener::bind((LIVENESS_ADDRESS, 0)).await?;
+    let client = TcpStream::connect(listener.local_addr()?).await?;
+    loop {
+        let (server, peer) = listener.accept().await?;
+        if peer == client.local_addr()? {
+            return Ok([client, server]);
         }
     }
 }

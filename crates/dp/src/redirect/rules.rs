@@ -9,7 +9,7 @@ use higuma_model::spec::TransparentProxying;
 use ipnet::IpNet;
 
 use super::args::PortRange;
-use super::inbounds::Announcement;
+use super::inbounds::{Announcement, LIVENESS_ADDRESS};
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
 pub(super) const DELETE: &str = "table inet higuma\ndelete table inet higuma\n";
@@ -42,6 +42,7 @@ table inet higuma {
   set permissive { type pkt_type; flags dynamic, timeout; timeout 90s; size 8; }
   set registered { type inet_service; flags dynamic, timeout; timeout 6m; size 65535; }
   set listening { type nf_proto . inet_service; flags dynamic, timeout; timeout 2s; size 256; }
+  set running { type pkt_type; flags dynamic, timeout; timeout 2s; size 8; }
   set deregistered { type pkt_type; flags dynamic; size 8; }
 }
 flush table inet higuma
@@ -475,10 +476,11 @@ impl Rules {
             actions
         };
 
-        let on_listener =
-            |verb: &str| vec![format!("{verb} @listening {{ meta nfproto . udp dport }}")];
+        let mut on_listening = on_flag("update", "running");
+        on_listening.push("update @listening { meta nfproto . udp dport }".to_owned());
 
-        let mut rules = Vec::new();
+        let is_closing = format!("ip daddr {LIVENESS_ADDRESS} tcp flags & (fin | rst) != 0");
+        let mut rules = vec![format!("{is_closing} delete @running {{ meta pkttype }}")];
         for (announcement, actions) in [
             (Announcement::AddInbound, on_inbounds("update")),
             (Announcement::DeleteInbound, on_inbounds("delete")),
@@ -486,8 +488,7 @@ impl Rules {
             (Announcement::Strict, on_flag("delete", "permissive")),
             (Announcement::Registered, on_registration("update", "delete")),
             (Announcement::Deregistered, on_registration("delete", "add")),
-            (Announcement::Listening, on_listener("update")),
-            (Announcement::NotListening, on_listener("delete")),
+            (Announcement::Listening, on_listening),
         ] {
             let length = UDP_HEADER_BYTES + announcement.payload_bytes();
             let datagram = format!("udp length {length} meta skuid {}", self.proxy_uid);
@@ -695,7 +696,9 @@ impl Rules {
         // A pod has no other users.
         if self.platform == Platform::Host {
             rules.push(format!("meta skuid {uid} return"));
-            rules.push("meta nfproto . tcp sport @listening return".to_owned());
+            rules.push(
+                "meta pkttype @running meta nfproto . tcp sport @listening return".to_owned(),
+            );
             rules.push(format!(
                 "tcp flags & (syn | ack) == syn | ack tcp sport {ports} {is_reply} drop"
             ));

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::install::mesh_with_mode;
-use crate::support::{ExecExt as _, wait_eq};
+use crate::support::{ExecExt as _, assert_omits, wait_eq};
 
 const INSTALL: &str = "install transparent-proxy --proxy-user 5678 --no-persist";
 const SECOND_IPV4: &str = "10.77.1.201";
@@ -121,7 +121,13 @@ async fn application_does_not_see_its_callers_as_its_own_host() -> Result<()> {
     set_sysctl(&lab, "db", "ipv6/conf/lo/disable_ipv6", 1).await?;
     lab.wait_for_log("db-dp", "IPv6 calls fail, because the host uses IPv6").await?;
     wait_for_healthy_inbounds(&lab, 3).await?;
-    lab.cli_on("db", INSTALL).fails(1, "set net.ipv6.conf.lo.disable_ipv6 to 0").await?;
+    let remedy = "set net.ipv6.conf.lo.disable_ipv6 to 0";
+    lab.cli_on("db", &format!("{INSTALL} --wait")).fails(1, remedy).await?;
+
+    // After a reload of the firewall, the unit must still protect the host.
+    host.configure("nft -f -", "flush ruleset")?;
+    lab.cli_on("db", INSTALL).ok().await?.assert_stderr(remedy);
+    lab.exec("db", "nft").args(["list", "tables"]).prints("higuma").await?;
 
     set_sysctl(&lab, "db", "ipv6/conf/lo/disable_ipv6", 0).await?;
     lab.cli_on("db", INSTALL).ok().await?;
@@ -237,9 +243,36 @@ async fn syn_flood_does_not_block_the_inbounds() -> Result<()> {
     let list = || lab.exec("vm", "nft").args(["list", "set", "inet", "higuma", "listening"]);
     eventually("outbound connections get cookies too", || list().prints("ipv4 . 15001")).await?;
 
-    // Another user could take the ports now.
-    lab.stop("vm-dp").await?;
-    let listening = list().ok().await?;
-    ensure!(!listening.stdout.contains("elements"), "{listening}");
+    // Another user could take the ports now. The flag must not just expire.
+    let keep_flag = "add element inet higuma running { host }
+                     delete element inet higuma running { host }
+                     add element inet higuma running { host timeout 1h }";
+    lab.pause("vm-dp")?;
+    lab.network("vm")?.configure("nft -f -", keep_flag)?;
+    lab.kill("vm-dp").await?;
+    let flag =
+        lab.exec("vm", "nft").args(["list", "set", "inet", "higuma", "running"]).ok().await?;
+    ensure!(!flag.stdout.contains("elements"), "{flag}");
+    lab.finish()
+}
+
+/// The agent checks its ports long before Envoy binds them.
+#[tokio::test]
+async fn proxy_exits_if_another_process_takes_its_port_while_it_starts() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    let topology = Topology::new().zone("peer", 1).workload("peer", Workload::new("other"));
+    let lab = Lab::namespaces(topology).await?;
+    lab.add("peer", Workload::new("vm").transparent())?;
+
+    lab.pause("remote-peer")?;
+    lab.spawn("vm").await?;
+    lab.wait_for_log("vm-dp", "starting proxy").await?;
+    let _impostor = lab.local("vm", 15_001)?.listen()?;
+    lab.resume("remote-peer")?;
+
+    assert_eq!(lab.wait_exit("vm-dp").await?, Some(1));
+    let log = lab.log("vm-dp")?;
+    ensure!(log.contains("Envoy failed to listen on 127.0.0.1:15001"), "{log}");
+    assert_omits(&log, "Envoy is ready");
     lab.finish()
 }
