@@ -121,7 +121,7 @@ impl Admin {
         self.stats(LISTENER_STATS).await?.check_listeners(from_control_plane)
     }
 
-    /// Checks that none of `addresses` was left out of a partly rejected update. Envoy is ready without them once it has
+    /// Checks that none of `addresses` was omitted from a partly rejected update. Envoy is ready without them once it has
     /// accepted another. Without a rejection, a missing listener is one that a patch has removed.
     pub(crate) async fn check_listening(&self, addresses: &[SocketAddr]) -> Result<(), AdminError> {
         let stats = self.stats(LISTENER_STATS).await?;

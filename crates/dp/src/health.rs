@@ -365,7 +365,7 @@ fn log_change(target: &Target, change: &Change, bypass: Option<Bypass>) {
             service,
             "application of inbound {port} is listening on {ip} instead of {application}; \
              using that address (set serviceAddress: {ip} or --service-address {ip} to make it \
-             explicit)"
+             explicit). It sees all callers as local, so it needs strict mTLS if it trusts those"
         ),
         Change::Ready(_) => {
             tracing::info!(service, port, %application, "application is healthy");

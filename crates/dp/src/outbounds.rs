@@ -1,4 +1,4 @@
-//! Local routing for the VIPs of `.mesh` names. One route covers the whole range, so new services
+//! Local routing for the VIPs of `.mesh` names. Routes cover the whole range, so new services
 //! need no change on the host (ADR 0016). The control plane configures Envoy's listeners.
 
 use std::io::ErrorKind;
@@ -33,7 +33,7 @@ pub enum BindError {
     NotPermitted,
     #[error("--bind-outbounds: interface `lo` is down; run `ip link set lo up`")]
     LoopbackDown,
-    #[error("--bind-outbounds: `ip route add local 240.0.0.0/4 dev lo` failed: {0}")]
+    #[error("--bind-outbounds: failed to route 240.0.0.0/4 to `lo`: {0}")]
     Route(Errno),
     #[error(
         "--bind-outbounds: Envoy needs port {PORT} for .mesh names, but another process in \
@@ -90,7 +90,7 @@ impl Drop for BoundOutbounds {
             && let Err(error) = Route::LOCAL_VIPS.change(Change::Remove)
         {
             let (range, length) = VIP_RANGE;
-            tracing::warn!(%error, "failed to remove route `local {range}/{length} dev lo`");
+            tracing::warn!(%error, "failed to remove the local routes for {range}/{length}");
         }
     }
 }

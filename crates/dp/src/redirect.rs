@@ -1,7 +1,7 @@
 //! Installation of the rules that redirect a host's traffic to its proxy, and the agent's check of them.
 //!
-//! All rules are in one nftables table, which is replaced or removed in one transaction. One route
-//! covers the VIPs, because the kernel routes a packet before it applies a rule.
+//! All rules are in one nftables table, which is replaced or removed in one transaction. Routes
+//! cover the VIPs, because the kernel routes a packet before it applies a rule.
 
 mod args;
 mod conntrack;
@@ -289,6 +289,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         added.then(|| Route::REDIRECTED_VIPS.change(Change::Remove)).transpose()?;
         return Err(error.context("nothing was changed"));
     }
+    Route::FORMER_REDIRECTED_VIPS.change(Change::Remove).ok();
     if ipv6::check_loopback().is_ok() {
         ipv6::add_route().context("the rules are installed, but IPv6 calls can fail")?;
     }
@@ -325,7 +326,8 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     if args.wait && Stage::Joining.wait_for_end(rules.proxy_uid).is_err() {
         notes.push(
             "warning: the proxy finds its application unhealthy on at least one inbound, so the mesh does \
-             not call that yet, and strict mTLS would cut it off. The proxy's log says why"
+             not call that yet. If the application does run, its other callers fail from now on too, as when \
+             the host redirects that port to another one. The proxy's log says why"
                 .to_owned(),
         );
     }
@@ -382,6 +384,7 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
     disable_unit()?;
     host::nft(&["-f", "-"], rules::DELETE)?;
     ipv6::remove_route();
+    Route::FORMER_REDIRECTED_VIPS.change(Change::Remove).ok();
     match Route::REDIRECTED_VIPS.change(Change::Remove) {
         Err(Errno::SRCH) => {}
         result => result.context("failed to remove the route for VIPs")?,

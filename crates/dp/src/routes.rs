@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use higuma_model::capability::IPV6_CALLER;
 use higuma_model::vip::RANGE as VIP_RANGE;
+use ipnet::{IpNet, Ipv4Subnets};
 use rustix::io::Errno;
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::{
@@ -37,15 +38,37 @@ const LOOPBACK_INDEX: u32 = 1;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Change {
-    /// Fails with `EXIST` if the route already exists.
+    /// Fails with `EXIST` if all routes already exist.
     Add,
+    /// Fails with `SRCH` if none exists.
     Remove,
 }
 
-/// A route through `lo`.
+#[derive(Clone, Copy)]
+enum Destination {
+    Network {
+        address: IpAddr,
+        prefix: u8,
+    },
+    /// The range of the VIPs without its last address. A route for that would capture the host's broadcasts.
+    Vips,
+}
+
+impl Destination {
+    fn networks(self) -> Vec<IpNet> {
+        match self {
+            Self::Network { address, prefix } => vec![IpNet::new_assert(address, prefix)],
+            Self::Vips => {
+                let last = Ipv4Addr::from_bits(Ipv4Addr::BROADCAST.to_bits() - 1);
+                Ipv4Subnets::new(VIP_RANGE.0, last, 0).map(IpNet::V4).collect()
+            }
+        }
+    }
+}
+
+/// The routes through `lo` for one destination.
 pub(crate) struct Route {
-    network: IpAddr,
-    prefix: u8,
+    destination: Destination,
     table: u8,
     scope: u8,
     kind: u8,
@@ -54,25 +77,31 @@ pub(crate) struct Route {
 
 impl Route {
     /// Makes the VIPs addresses of this host.
-    pub(crate) const LOCAL_VIPS: Self = Self::local(IpAddr::V4(VIP_RANGE.0), VIP_RANGE.1);
+    pub(crate) const LOCAL_VIPS: Self = Self::local(Destination::Vips);
 
     /// Makes packets to VIPs routable, so that they reach the redirect rules, but never leave the host.
     pub(crate) const REDIRECTED_VIPS: Self = Self {
-        network: IpAddr::V4(VIP_RANGE.0),
-        prefix: VIP_RANGE.1,
-        table: RT_TABLE_MAIN,
+        destination: Destination::Vips,
+        table: RT_TABLE_LOCAL,
         scope: RT_SCOPE_LINK,
         kind: RTN_UNICAST,
         source: Some(Ipv4Addr::LOCALHOST),
     };
 
-    /// Lets applications reply to [`IPV6_CALLER`] on a host without a default route. It is not an address of any interface.
-    pub(crate) const IPV6_REPLIES: Self = Self::local(IpAddr::V6(IPV6_CALLER), 128);
+    /// What earlier builds added instead of [`REDIRECTED_VIPS`](Self::REDIRECTED_VIPS).
+    pub(crate) const FORMER_REDIRECTED_VIPS: Self = Self {
+        destination: Destination::Network { address: IpAddr::V4(VIP_RANGE.0), prefix: VIP_RANGE.1 },
+        table: RT_TABLE_MAIN,
+        ..Self::REDIRECTED_VIPS
+    };
 
-    const fn local(network: IpAddr, prefix: u8) -> Self {
+    /// Lets applications reply to [`IPV6_CALLER`] on a host without a default route. It is not an address of any interface.
+    pub(crate) const IPV6_REPLIES: Self =
+        Self::local(Destination::Network { address: IpAddr::V6(IPV6_CALLER), prefix: 128 });
+
+    const fn local(destination: Destination) -> Self {
         Self {
-            network,
-            prefix,
+            destination,
             table: RT_TABLE_LOCAL,
             scope: RT_SCOPE_HOST,
             kind: RTN_LOCAL,
@@ -80,13 +109,31 @@ impl Route {
         }
     }
 
-    /// Adds or removes the route in the current network namespace.
+    /// Adds or removes the routes in the current network namespace.
     pub(crate) fn change(&self, change: Change) -> Result<(), Errno> {
+        let unchanged = match change {
+            Change::Add => Errno::EXIST,
+            Change::Remove => Errno::SRCH,
+        };
+
+        // The first network comes last, so that all have a route once a probe finds one for it.
+        let mut result = Err(unchanged);
+        for network in self.destination.networks().into_iter().rev() {
+            match self.change_network(network, change) {
+                Ok(()) => result = Ok(()),
+                Err(error) if error == unchanged => {}
+                Err(error) => return Err(error),
+            }
+        }
+        result
+    }
+
+    fn change_network(&self, network: IpNet, change: Change) -> Result<(), Errno> {
         // Protocol 0 is NETLINK_ROUTE.
         let socket =
             socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
         let kernel = SocketAddrNetlink::new(0, 0);
-        sendto(&socket, &self.request(change), SendFlags::empty(), &kernel)?;
+        sendto(&socket, &self.request(network, change), SendFlags::empty(), &kernel)?;
 
         let mut response = [0_u8; 1024];
         let (length, _) = recv(&socket, &mut response, RecvFlags::empty())?;
@@ -100,16 +147,24 @@ impl Route {
         }
     }
 
-    fn request(&self, change: Change) -> Vec<u8> {
-        let family = if self.network.is_ipv4() { AF_INET } else { AF_INET6 };
-        let destination = match self.network {
+    fn request(&self, network: IpNet, change: Change) -> Vec<u8> {
+        let family = if network.addr().is_ipv4() { AF_INET } else { AF_INET6 };
+        let destination = match network.addr() {
             IpAddr::V4(address) => address.octets().to_vec(),
             IpAddr::V6(address) => address.octets().to_vec(),
         };
 
         // A `struct rtmsg` without a source prefix, a type of service or flags.
-        let mut body =
-            vec![family, self.prefix, 0, 0, self.table, RTPROT_STATIC, self.scope, self.kind];
+        let mut body = vec![
+            family,
+            network.prefix_len(),
+            0,
+            0,
+            self.table,
+            RTPROT_STATIC,
+            self.scope,
+            self.kind,
+        ];
         body.extend(0_u32.to_ne_bytes());
         body.extend(attribute(RTA_DST, &destination));
         body.extend(attribute(RTA_OIF, &LOOPBACK_INDEX.to_ne_bytes()));

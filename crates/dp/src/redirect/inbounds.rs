@@ -28,6 +28,8 @@ const LOOPBACK_ADDRESSES: [IpAddr; 2] =
 /// The agent keeps a connection to this address. The kernel closes that however the agent exits, and the rules then ignore
 /// [`Announcement::Listening`] at once, before another user can take the ports.
 pub(super) const LIVENESS_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 150, 6, 8);
+/// No other connection of the proxy has this, so that no other user can make it send the same signal.
+pub(super) const LIVENESS_TTL: u32 = 1;
 /// Starts the name of the filter chain that passes the connections to undeclared ports through.
 const PASSTHROUGH_CHAIN: &str = "inbound:passthrough:";
 /// The discard port. The mode needs no particular destination.
@@ -164,13 +166,11 @@ pub(crate) async fn allow_syn_cookies(ports: &[u16]) -> Infallible {
         addresses.extend(ports.iter().map(|port| SocketAddr::new(ip, *port)));
     }
 
-    let _connection = match open_liveness_connection().await {
-        Ok(connection) => connection,
-        Err(error) => {
-            tracing::warn!(%error, "redirected connections get no SYN cookies");
-            return std::future::pending().await;
-        }
-    };
+    let connection = open_liveness_connection().await;
+    if let Err(error) = &connection {
+        tracing::warn!(%error, "redirected connections get no SYN cookies");
+        addresses.clear();
+    }
 
     let uid = rustix::process::geteuid().as_raw();
     loop {
@@ -187,6 +187,7 @@ pub(crate) async fn allow_syn_cookies(ports: &[u16]) -> Infallible {
 async fn open_liveness_connection() -> io::Result<[TcpStream; 2]> {
     let listener = TcpListener::bind((LIVENESS_ADDRESS, 0)).await?;
     let client = TcpStream::connect(listener.local_addr()?).await?;
+    client.set_ttl(LIVENESS_TTL)?;
     loop {
         let (server, peer) = listener.accept().await?;
         if peer == client.local_addr()? {

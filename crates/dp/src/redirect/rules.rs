@@ -9,7 +9,7 @@ use higuma_model::spec::TransparentProxying;
 use ipnet::IpNet;
 
 use super::args::PortRange;
-use super::inbounds::{Announcement, LIVENESS_ADDRESS};
+use super::inbounds::{Announcement, LIVENESS_ADDRESS, LIVENESS_TTL};
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
 pub(super) const DELETE: &str = "table inet higuma\ndelete table inet higuma\n";
@@ -479,7 +479,10 @@ impl Rules {
         let mut on_listening = on_flag("update", "running");
         on_listening.push("update @listening { meta nfproto . udp dport }".to_owned());
 
-        let is_closing = format!("ip daddr {LIVENESS_ADDRESS} tcp flags & (fin | rst) != 0");
+        let is_closing = format!(
+            "ip daddr {LIVENESS_ADDRESS} ip ttl {LIVENESS_TTL} meta skuid {} tcp flags & (fin | rst) != 0",
+            self.proxy_uid
+        );
         let mut rules = vec![format!("{is_closing} delete @running {{ meta pkttype }}")];
         for (announcement, actions) in [
             (Announcement::AddInbound, on_inbounds("update")),
@@ -650,6 +653,8 @@ impl Rules {
             rules.push("tcp dport 53 return".to_owned());
         }
         rules.push("fib daddr type local return".to_owned());
+        // A helper of the firewall admits only the application's own connection, as for the data of FTP.
+        rules.push("ct status expected return".to_owned());
         rules.extend(set("tcp dport ", &self.outbound.ports, " return"));
         rules
     }

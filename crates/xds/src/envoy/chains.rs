@@ -10,10 +10,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use envoy_types::pb::envoy::config::core::v3::address::Address;
 use envoy_types::pb::envoy::config::listener::v3::{FilterChain, Listener, filter::ConfigType};
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
 use envoy_types::pb::google::protobuf::Any;
-use higuma_model::{fnv1a, message};
+use higuma_model::{fnv1a, message, vip};
 use higuma_policy::plan::{ConnectionSettings, Limit};
 use prost::{Message as _, Name as _};
 use serde::{Deserialize, Serialize};
@@ -215,12 +216,24 @@ impl History {
             *current = Some(chains[0].name.clone());
             listener.filter_chains.extend(chains);
         }
-        listener.filter_chain_matcher = Some(matcher::sidecar(mtls, plaintext));
+
+        let mut matcher = matcher::sidecar(mtls, plaintext);
+        if binds_vip(&listener) {
+            matcher = matcher::for_local_clients(matcher);
+        }
+        listener.filter_chain_matcher = Some(matcher);
         if let Some(fallback) = fallback {
             fallback.insert_into(&mut listener);
         }
         listener
     }
+}
+
+/// Returns whether the listener's own socket has a VIP. Unlike a loopback address, any neighbor of the host can reach that.
+fn binds_vip(listener: &Listener) -> bool {
+    let address = listener.address.as_ref().and_then(|address| address.address.as_ref());
+    let Some(Address::SocketAddress(socket)) = address else { return false };
+    listener.bind_to_port.is_none() && socket.address.parse().is_ok_and(vip::is_in_range)
 }
 
 impl Timeouts {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use envoy_types::pb::envoy::extensions::matching::common_inputs::network::v3::{
-    ApplicationProtocolInput, ServerNameInput,
+    ApplicationProtocolInput, ServerNameInput, SourceTypeInput,
 };
 use envoy_types::pb::google::protobuf::{Any, StringValue};
 use envoy_types::pb::xds::core::v3::TypedExtensionConfig;
@@ -28,16 +28,33 @@ use crate::world::Fallback;
 
 /// With both chains, proxies are recognized by their ALPN. An application's own TLS counts as plaintext.
 pub(super) fn sidecar(mtls: Option<String>, plaintext: Option<String>) -> Matcher {
-    let matcher_type = mtls.clone().filter(|_| plaintext.is_some()).map(|mtls| {
-        let alpn = MatchPattern::Contains(format!("'{}'", tls::CLIENT_ALPN));
-        first_of([when(pack(ApplicationProtocolInput::default()), alpn, select(mtls))])
-    });
+    let if_both = mtls.clone().filter(|_| plaintext.is_some());
+    let matcher_type = if_both.map(|mtls| from_proxies(select(mtls)));
     message!(Matcher { matcher_type, on_no_match: plaintext.or(mtls).map(select).map(Box::new) })
+}
+
+/// Matches the handshakes for which an inbound requires a certificate of the mesh.
+fn from_proxies(on_match: OnMatch) -> MatcherType {
+    let alpn = MatchPattern::Contains(format!("'{}'", tls::CLIENT_ALPN));
+    first_of([when(pack(ApplicationProtocolInput::default()), alpn, on_match)])
+}
+
+/// Applies `matcher` to the clients on the proxy's own host, and closes the connections of all others.
+pub(super) fn for_local_clients(matcher: Matcher) -> Matcher {
+    let is_local = MatchPattern::Exact("local".to_owned());
+    let rule = when(pack(SourceTypeInput::default()), is_local, nested(matcher));
+    message!(Matcher { matcher_type: Some(first_of([rule])), on_no_match: None })
+}
+
+/// Accepts only the handshakes of proxies. A permissive inbound would pass any other to an application that has TLS of its own.
+pub(super) fn ingress(chain: &str, clusters: &[(Arc<str>, Option<Fallback>)]) -> Matcher {
+    let matcher_type = from_proxies(nested(by_service(chain, clusters)));
+    message!(Matcher { matcher_type: Some(matcher_type), on_no_match: None })
 }
 
 /// Accepts only SNIs of services, so that a client cannot select a bootstrap cluster.
 /// Selects `chain`, unless the SNI has no cluster but matches a fallback. `clusters` must be sorted.
-pub(super) fn ingress(chain: &str, clusters: &[(Arc<str>, Option<Fallback>)]) -> Matcher {
+fn by_service(chain: &str, clusters: &[(Arc<str>, Option<Fallback>)]) -> Matcher {
     let on_sni = |pattern, on_match| when(pack(ServerNameInput::default()), pattern, on_match);
     let services = clusters.chunk_by(|a, b| service_prefix(&a.0) == service_prefix(&b.0));
     let services = services.filter(|snis| snis.iter().any(|(_, fallback)| fallback.is_some()));

@@ -1086,12 +1086,25 @@ listeners:
         address: "240.1.0.1"
         portValue: 80
     filterChainMatcher:
-      onNoMatch:
-        action:
-          name: chain
-          typedConfig:
-            "@type": type.googleapis.com/google.protobuf.StringValue
-            value: plaintext-idle-3600000ms-headers-0ms
+      matcherList:
+        matchers:
+        - onMatch:
+            matcher:
+              onNoMatch:
+                action:
+                  name: chain
+                  typedConfig:
+                    "@type": type.googleapis.com/google.protobuf.StringValue
+                    value: plaintext-idle-3600000ms-headers-0ms
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.SourceTypeInput
+              valueMatch:
+                exact: local
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -1197,12 +1210,25 @@ listeners:
         address: "240.1.0.2"
         portValue: 80
     filterChainMatcher:
-      onNoMatch:
-        action:
-          name: chain
-          typedConfig:
-            "@type": type.googleapis.com/google.protobuf.StringValue
-            value: plaintext
+      matcherList:
+        matchers:
+        - onMatch:
+            matcher:
+              onNoMatch:
+                action:
+                  name: chain
+                  typedConfig:
+                    "@type": type.googleapis.com/google.protobuf.StringValue
+                    value: plaintext
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.SourceTypeInput
+              valueMatch:
+                exact: local
     filterChains:
     - filters:
       - name: envoy.filters.network.set_filter_state
@@ -1232,12 +1258,25 @@ listeners:
         address: "240.1.0.5"
         portValue: 80
     filterChainMatcher:
-      onNoMatch:
-        action:
-          name: chain
-          typedConfig:
-            "@type": type.googleapis.com/google.protobuf.StringValue
-            value: plaintext-idle-3600000ms-headers-0ms
+      matcherList:
+        matchers:
+        - onMatch:
+            matcher:
+              onNoMatch:
+                action:
+                  name: chain
+                  typedConfig:
+                    "@type": type.googleapis.com/google.protobuf.StringValue
+                    value: plaintext-idle-3600000ms-headers-0ms
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.SourceTypeInput
+              valueMatch:
+                exact: local
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -1343,12 +1382,25 @@ listeners:
         address: "255.254.0.3"
         portValue: 80
     filterChainMatcher:
-      onNoMatch:
-        action:
-          name: chain
-          typedConfig:
-            "@type": type.googleapis.com/google.protobuf.StringValue
-            value: plaintext-idle-3600000ms-headers-0ms
+      matcherList:
+        matchers:
+        - onMatch:
+            matcher:
+              onNoMatch:
+                action:
+                  name: chain
+                  typedConfig:
+                    "@type": type.googleapis.com/google.protobuf.StringValue
+                    value: plaintext-idle-3600000ms-headers-0ms
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.SourceTypeInput
+              valueMatch:
+                exact: local
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager

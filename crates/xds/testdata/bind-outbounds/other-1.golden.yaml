@@ -155,12 +155,25 @@ listeners:
         address: "240.1.0.1"
         portValue: 80
     filterChainMatcher:
-      onNoMatch:
-        action:
-          name: chain
-          typedConfig:
-            "@type": type.googleapis.com/google.protobuf.StringValue
-            value: plaintext
+      matcherList:
+        matchers:
+        - onMatch:
+            matcher:
+              onNoMatch:
+                action:
+                  name: chain
+                  typedConfig:
+                    "@type": type.googleapis.com/google.protobuf.StringValue
+                    value: plaintext
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.SourceTypeInput
+              valueMatch:
+                exact: local
     filterChains:
     - filters:
       - name: envoy.filters.network.set_filter_state

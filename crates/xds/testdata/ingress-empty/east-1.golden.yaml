@@ -10,50 +10,63 @@ listeners:
       matcherList:
         matchers:
         - onMatch:
-            action:
-              name: chain
-              typedConfig:
-                "@type": type.googleapis.com/google.protobuf.StringValue
-                value: ingress
+            matcher:
+              matcherList:
+                matchers:
+                - onMatch:
+                    action:
+                      name: chain
+                      typedConfig:
+                        "@type": type.googleapis.com/google.protobuf.StringValue
+                        value: ingress
+                  predicate:
+                    singlePredicate:
+                      input:
+                        name: input
+                        typedConfig:
+                          "@type": >-
+                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                      valueMatch:
+                        suffix: "}"
+                - onMatch:
+                    action:
+                      name: chain
+                      typedConfig:
+                        "@type": type.googleapis.com/google.protobuf.StringValue
+                        value: ingress
+                  predicate:
+                    singlePredicate:
+                      input:
+                        name: input
+                        typedConfig:
+                          "@type": >-
+                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                      valueMatch:
+                        suffix: .ms
+                - onMatch:
+                    action:
+                      name: chain
+                      typedConfig:
+                        "@type": type.googleapis.com/google.protobuf.StringValue
+                        value: ingress
+                  predicate:
+                    singlePredicate:
+                      input:
+                        name: input
+                        typedConfig:
+                          "@type": >-
+                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                      valueMatch:
+                        suffix: .mzms
           predicate:
             singlePredicate:
               input:
                 name: input
                 typedConfig:
                   "@type": >-
-                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ApplicationProtocolInput
               valueMatch:
-                suffix: "}"
-        - onMatch:
-            action:
-              name: chain
-              typedConfig:
-                "@type": type.googleapis.com/google.protobuf.StringValue
-                value: ingress
-          predicate:
-            singlePredicate:
-              input:
-                name: input
-                typedConfig:
-                  "@type": >-
-                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-              valueMatch:
-                suffix: .ms
-        - onMatch:
-            action:
-              name: chain
-              typedConfig:
-                "@type": type.googleapis.com/google.protobuf.StringValue
-                value: ingress
-          predicate:
-            singlePredicate:
-              input:
-                name: input
-                typedConfig:
-                  "@type": >-
-                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-              valueMatch:
-                suffix: .mzms
+                contains: "'kuma'"
     filterChains:
     - filters:
       - name: envoy.filters.network.sni_cluster

@@ -692,11 +692,180 @@ listeners:
               matcherList:
                 matchers:
                 - onMatch:
-                    action:
-                      name: chain
-                      typedConfig:
-                        "@type": type.googleapis.com/google.protobuf.StringValue
-                        value: ingress
+                    matcher:
+                      matcherList:
+                        matchers:
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,team=a,version=v2}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{kuma.io/protocol=http,mesh=default}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{kuma.io/zone=east,mesh=default}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{mesh=default,team=a,version=v2}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{mesh=default,team=a}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{mesh=default,version=v1}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{mesh=default,version=v2}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{mesh=default}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,team=a,version=v2}
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                safeRegex:
+                                  googleRe2: {}
+                                  regex: >-
+                                    (?:.\x00)?api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,team=a)?(?:,version=v2)?\}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1}
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                safeRegex:
+                                  googleRe2: {}
+                                  regex: >-
+                                    (?:.\x00)?api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,version=v1)?\}
                   predicate:
                     singlePredicate:
                       input:
@@ -705,7 +874,7 @@ listeners:
                           "@type": >-
                             type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
                       valueMatch:
-                        exact: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,team=a,version=v2}
+                        prefix: api{
                 - onMatch:
                     action:
                       name: chain
@@ -720,7 +889,7 @@ listeners:
                           "@type": >-
                             type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
                       valueMatch:
-                        exact: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1}
+                        suffix: "}"
                 - onMatch:
                     action:
                       name: chain
@@ -735,7 +904,7 @@ listeners:
                           "@type": >-
                             type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
                       valueMatch:
-                        exact: api{kuma.io/protocol=http,mesh=default}
+                        suffix: .ms
                 - onMatch:
                     action:
                       name: chain
@@ -750,172 +919,16 @@ listeners:
                           "@type": >-
                             type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
                       valueMatch:
-                        exact: api{kuma.io/zone=east,mesh=default}
-                - onMatch:
-                    action:
-                      name: chain
-                      typedConfig:
-                        "@type": type.googleapis.com/google.protobuf.StringValue
-                        value: ingress
-                  predicate:
-                    singlePredicate:
-                      input:
-                        name: input
-                        typedConfig:
-                          "@type": >-
-                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-                      valueMatch:
-                        exact: api{mesh=default,team=a,version=v2}
-                - onMatch:
-                    action:
-                      name: chain
-                      typedConfig:
-                        "@type": type.googleapis.com/google.protobuf.StringValue
-                        value: ingress
-                  predicate:
-                    singlePredicate:
-                      input:
-                        name: input
-                        typedConfig:
-                          "@type": >-
-                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-                      valueMatch:
-                        exact: api{mesh=default,team=a}
-                - onMatch:
-                    action:
-                      name: chain
-                      typedConfig:
-                        "@type": type.googleapis.com/google.protobuf.StringValue
-                        value: ingress
-                  predicate:
-                    singlePredicate:
-                      input:
-                        name: input
-                        typedConfig:
-                          "@type": >-
-                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-                      valueMatch:
-                        exact: api{mesh=default,version=v1}
-                - onMatch:
-                    action:
-                      name: chain
-                      typedConfig:
-                        "@type": type.googleapis.com/google.protobuf.StringValue
-                        value: ingress
-                  predicate:
-                    singlePredicate:
-                      input:
-                        name: input
-                        typedConfig:
-                          "@type": >-
-                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-                      valueMatch:
-                        exact: api{mesh=default,version=v2}
-                - onMatch:
-                    action:
-                      name: chain
-                      typedConfig:
-                        "@type": type.googleapis.com/google.protobuf.StringValue
-                        value: ingress
-                  predicate:
-                    singlePredicate:
-                      input:
-                        name: input
-                        typedConfig:
-                          "@type": >-
-                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-                      valueMatch:
-                        exact: api{mesh=default}
-                - onMatch:
-                    action:
-                      name: chain
-                      typedConfig:
-                        "@type": type.googleapis.com/google.protobuf.StringValue
-                        value: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,team=a,version=v2}
-                  predicate:
-                    singlePredicate:
-                      input:
-                        name: input
-                        typedConfig:
-                          "@type": >-
-                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-                      valueMatch:
-                        safeRegex:
-                          googleRe2: {}
-                          regex: >-
-                            (?:.\x00)?api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,team=a)?(?:,version=v2)?\}
-                - onMatch:
-                    action:
-                      name: chain
-                      typedConfig:
-                        "@type": type.googleapis.com/google.protobuf.StringValue
-                        value: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1}
-                  predicate:
-                    singlePredicate:
-                      input:
-                        name: input
-                        typedConfig:
-                          "@type": >-
-                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-                      valueMatch:
-                        safeRegex:
-                          googleRe2: {}
-                          regex: >-
-                            (?:.\x00)?api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,version=v1)?\}
+                        suffix: .mzms
           predicate:
             singlePredicate:
               input:
                 name: input
                 typedConfig:
                   "@type": >-
-                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ApplicationProtocolInput
               valueMatch:
-                prefix: api{
-        - onMatch:
-            action:
-              name: chain
-              typedConfig:
-                "@type": type.googleapis.com/google.protobuf.StringValue
-                value: ingress
-          predicate:
-            singlePredicate:
-              input:
-                name: input
-                typedConfig:
-                  "@type": >-
-                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-              valueMatch:
-                suffix: "}"
-        - onMatch:
-            action:
-              name: chain
-              typedConfig:
-                "@type": type.googleapis.com/google.protobuf.StringValue
-                value: ingress
-          predicate:
-            singlePredicate:
-              input:
-                name: input
-                typedConfig:
-                  "@type": >-
-                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-              valueMatch:
-                suffix: .ms
-        - onMatch:
-            action:
-              name: chain
-              typedConfig:
-                "@type": type.googleapis.com/google.protobuf.StringValue
-                value: ingress
-          predicate:
-            singlePredicate:
-              input:
-                name: input
-                typedConfig:
-                  "@type": >-
-                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-              valueMatch:
-                suffix: .mzms
+                contains: "'kuma'"
     filterChains:
     - filters:
       - name: envoy.filters.network.sni_cluster

@@ -526,11 +526,117 @@ listeners:
               matcherList:
                 matchers:
                 - onMatch:
-                    action:
-                      name: chain
-                      typedConfig:
-                        "@type": type.googleapis.com/google.protobuf.StringValue
-                        value: ingress
+                    matcher:
+                      matcherList:
+                        matchers:
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{kuma.io/protocol=http,mesh=default}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{kuma.io/zone=east,mesh=default}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{mesh=default,version=v2}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: ingress
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                exact: api{mesh=default}
+                        - onMatch:
+                            action:
+                              name: chain
+                              typedConfig:
+                                "@type": type.googleapis.com/google.protobuf.StringValue
+                                value: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}
+                          predicate:
+                            singlePredicate:
+                              input:
+                                name: input
+                                typedConfig:
+                                  "@type": >-
+                                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                              valueMatch:
+                                safeRegex:
+                                  googleRe2: {}
+                                  regex: >-
+                                    (?:.\x00)?api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,version=v2)?\}
                   predicate:
                     singlePredicate:
                       input:
@@ -539,7 +645,7 @@ listeners:
                           "@type": >-
                             type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
                       valueMatch:
-                        exact: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}
+                        prefix: api{
                 - onMatch:
                     action:
                       name: chain
@@ -554,7 +660,7 @@ listeners:
                           "@type": >-
                             type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
                       valueMatch:
-                        exact: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}
+                        suffix: "}"
                 - onMatch:
                     action:
                       name: chain
@@ -569,7 +675,7 @@ listeners:
                           "@type": >-
                             type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
                       valueMatch:
-                        exact: api{kuma.io/protocol=http,mesh=default}
+                        suffix: .ms
                 - onMatch:
                     action:
                       name: chain
@@ -584,109 +690,16 @@ listeners:
                           "@type": >-
                             type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
                       valueMatch:
-                        exact: api{kuma.io/zone=east,mesh=default}
-                - onMatch:
-                    action:
-                      name: chain
-                      typedConfig:
-                        "@type": type.googleapis.com/google.protobuf.StringValue
-                        value: ingress
-                  predicate:
-                    singlePredicate:
-                      input:
-                        name: input
-                        typedConfig:
-                          "@type": >-
-                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-                      valueMatch:
-                        exact: api{mesh=default,version=v2}
-                - onMatch:
-                    action:
-                      name: chain
-                      typedConfig:
-                        "@type": type.googleapis.com/google.protobuf.StringValue
-                        value: ingress
-                  predicate:
-                    singlePredicate:
-                      input:
-                        name: input
-                        typedConfig:
-                          "@type": >-
-                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-                      valueMatch:
-                        exact: api{mesh=default}
-                - onMatch:
-                    action:
-                      name: chain
-                      typedConfig:
-                        "@type": type.googleapis.com/google.protobuf.StringValue
-                        value: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}
-                  predicate:
-                    singlePredicate:
-                      input:
-                        name: input
-                        typedConfig:
-                          "@type": >-
-                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-                      valueMatch:
-                        safeRegex:
-                          googleRe2: {}
-                          regex: >-
-                            (?:.\x00)?api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,version=v2)?\}
+                        suffix: .mzms
           predicate:
             singlePredicate:
               input:
                 name: input
                 typedConfig:
                   "@type": >-
-                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ApplicationProtocolInput
               valueMatch:
-                prefix: api{
-        - onMatch:
-            action:
-              name: chain
-              typedConfig:
-                "@type": type.googleapis.com/google.protobuf.StringValue
-                value: ingress
-          predicate:
-            singlePredicate:
-              input:
-                name: input
-                typedConfig:
-                  "@type": >-
-                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-              valueMatch:
-                suffix: "}"
-        - onMatch:
-            action:
-              name: chain
-              typedConfig:
-                "@type": type.googleapis.com/google.protobuf.StringValue
-                value: ingress
-          predicate:
-            singlePredicate:
-              input:
-                name: input
-                typedConfig:
-                  "@type": >-
-                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-              valueMatch:
-                suffix: .ms
-        - onMatch:
-            action:
-              name: chain
-              typedConfig:
-                "@type": type.googleapis.com/google.protobuf.StringValue
-                value: ingress
-          predicate:
-            singlePredicate:
-              input:
-                name: input
-                typedConfig:
-                  "@type": >-
-                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
-              valueMatch:
-                suffix: .mzms
+                contains: "'kuma'"
     filterChains:
     - filters:
       - name: envoy.filters.network.sni_cluster

@@ -99,10 +99,12 @@ async fn instance(lab: &Lab, client: &str, host: &str) -> Result<Value> {
 
 #[tokio::test]
 async fn bind_outbounds_cleans_up_and_explains_failures() -> Result<()> {
-    require!(Namespaces, Binary("setpriv"));
+    require!(Namespaces, Binary("setpriv"), Binary("curl"));
     let lab = Lab::namespaces(zone()).await?;
-    let routes = || lab.exec("web", "ip").args(["route", "show", "table", "local", VIP_RANGE]).ok();
-    routes().await?.assert_stdout(VIP_RANGE);
+    let routes =
+        || lab.exec("web", "ip").args(["route", "show", "table", "local", "root", VIP_RANGE]).ok();
+    routes().await?.assert_stdout("240.0.0.0/5");
+    check_neighbor_is_refused(&lab).await?;
     lab.signal("web-dp", Signal::TERM)?;
     assert_eq!(lab.wait_exit("web-dp").await?, Some(0));
     assert_eq!(routes().await?.stdout, "");
@@ -116,4 +118,19 @@ async fn bind_outbounds_cleans_up_and_explains_failures() -> Result<()> {
     lab.exec("web", binary()?).args(&args).exits(1).await?.assert_stderr("port 80");
     assert_eq!(routes().await?.stdout, "");
     lab.finish()
+}
+
+/// A neighbor that routes the VIPs to a workload must not be able to call with its identity.
+async fn check_neighbor_is_refused(lab: &Lab) -> Result<()> {
+    const CLOSED: [i32; 3] = [52, 55, 56];
+
+    lab.set_resolv_conf("web", &format!("nameserver {}\n", lab.address("solo")?))?;
+    let call = || curl(lab, "web", "web.mesh").args(["-o", "/dev/null", "-w", "%{remote_ip}"]).ok();
+    let vip = eventually("the workload calls a name", call).await?.stdout;
+
+    let route = format!("route add {VIP_RANGE} via {}", lab.address("web")?);
+    lab.network("solo")?.configure("ip -batch -", &route)?;
+    let output = curl(lab, "solo", &vip).run().await?;
+    ensure!(output.code.is_some_and(|code| CLOSED.contains(&code)), "{output}");
+    Ok(())
 }

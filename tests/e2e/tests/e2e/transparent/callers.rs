@@ -210,6 +210,15 @@ for port in range(20000, 20200):
     connection.close()
 "#;
 
+/// Closes a connection that looks like the one whose end tells the rules that the agent has exited.
+const FORGE_EXIT: &str = r#"
+import socket
+listener = socket.create_server(("127.150.6.8", 0))
+connection = socket.create_connection(listener.getsockname())
+connection.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, 1)
+connection.close()
+"#;
+
 const IGNORE_REPLIES: &str = "table inet flood {
     chain input { type filter hook input priority 0; tcp dport 20000-20199 drop; }
 }";
@@ -243,15 +252,18 @@ async fn syn_flood_does_not_block_the_inbounds() -> Result<()> {
     let list = || lab.exec("vm", "nft").args(["list", "set", "inet", "higuma", "listening"]);
     eventually("outbound connections get cookies too", || list().prints("ipv4 . 15001")).await?;
 
-    // Another user could take the ports now. The flag must not just expire.
+    // Another user could take the ports after a crash. The flag must not just expire.
     let keep_flag = "add element inet higuma running { host }
                      delete element inet higuma running { host }
                      add element inet higuma running { host timeout 1h }";
     lab.pause("vm-dp")?;
     lab.network("vm")?.configure("nft -f -", keep_flag)?;
+    let list = || lab.exec("vm", "nft").args(["list", "set", "inet", "higuma", "running"]);
+    lab.exec("vm", "python3").args(["-c", FORGE_EXIT]).ok().await?;
+    list().prints("elements").await?;
+
     lab.kill("vm-dp").await?;
-    let flag =
-        lab.exec("vm", "nft").args(["list", "set", "inet", "higuma", "running"]).ok().await?;
+    let flag = list().ok().await?;
     ensure!(!flag.stdout.contains("elements"), "{flag}");
     lab.finish()
 }
@@ -274,5 +286,47 @@ async fn proxy_exits_if_another_process_takes_its_port_while_it_starts() -> Resu
     let log = lab.log("vm-dp")?;
     ensure!(log.contains("Envoy failed to listen on 127.0.0.1:15001"), "{log}");
     assert_omits(&log, "Envoy is ready");
+    lab.finish()
+}
+
+/// Prints the first byte of the answer to a TLS handshake. Its arguments are an address, a port and an ALPN protocol.
+const START_HANDSHAKE: &str = r#"
+import socket, ssl, sys
+context = ssl.create_default_context()
+context.set_alpn_protocols(sys.argv[3:])
+hello = ssl.MemoryBIO()
+try:
+    context.wrap_bio(ssl.MemoryBIO(), hello, server_hostname="admin{mesh=default}").do_handshake()
+except ssl.SSLWantReadError:
+    connection = socket.create_connection((sys.argv[1], int(sys.argv[2])), timeout=30)
+    connection.sendall(hello.read())
+try:
+    print(connection.recv(1).hex() or "closed")
+except ConnectionResetError:
+    print("closed")
+"#;
+
+/// A permissive inbound would pass that handshake to its application, although a firewall keeps the client out.
+#[tokio::test]
+async fn ingress_forwards_only_the_handshakes_of_proxies() -> Result<()> {
+    /// The content type of a TLS handshake record.
+    const SERVER_HELLO: &str = "16";
+
+    require!(Namespaces, Binary("nft"), Binary("python3"));
+    let admin = Workload::new("admin").tag("kuma.io/protocol", "tcp").transparent();
+    let topology = Topology::new()
+        .globals(1)
+        .zone("west", 1)
+        .ingress("west")
+        .workload("west", admin)
+        .manifests(&[&mesh_with_mode("PERMISSIVE")]);
+    let lab = Lab::namespaces(topology).await?;
+
+    let ingress = lab.address("ingress-west")?.to_string();
+    let handshake = |protocol: &str| {
+        lab.exec("west", "python3").args(["-c", START_HANDSHAKE, &ingress, "10001", protocol])
+    };
+    eventually("the inbound answers a proxy", || handshake("kuma").prints(SERVER_HELLO)).await?;
+    handshake("http/1.1").prints("closed").await?;
     lab.finish()
 }

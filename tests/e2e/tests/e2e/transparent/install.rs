@@ -49,6 +49,9 @@ async fn install_is_atomic_and_reversible() -> Result<()> {
 
     lab.cli_on("vm", INSTALL).ok().await?;
     let installed = state(&lab).await?;
+    let route = |address| lab.exec("vm", "ip").args(["route", "get", address]).run();
+    route("255.255.255.254").await?.assert_stdout("dev lo");
+    assert_omits(&route("255.255.255.255").await?.stdout, "dev lo");
     lab.cli_on("vm", &format!("{INSTALL} --standby"))
         .ok()
         .await?
@@ -202,6 +205,35 @@ async fn excluded_and_open_connections_bypass_the_proxy() -> Result<()> {
             assert_eq!(server.read_u8().await?, 1);
         }
     }
+    lab.finish()
+}
+
+const FTP_HELPER: &str = r#"table inet firewall {
+    ct helper ftp { type "ftp" protocol tcp; }
+    chain output { type filter hook output priority 0; tcp dport 21 ct helper set "ftp"; }
+}"#;
+
+#[tokio::test]
+async fn connection_that_a_helper_expects_bypasses_the_proxy() -> Result<()> {
+    const DATA_PORT: u16 = 100 * 256;
+
+    require!(Namespaces, Binary("nft"));
+    let lab = hosts().await?;
+    lab.network("vm")?.configure("nft -f -", FTP_HELPER)?;
+    lab.cli_on("vm", &format!("{INSTALL} --exclude-outbound-ports 21")).ok().await?;
+    let control = lab.endpoint("peer", "peer", 21)?.listen()?;
+    let _data = lab.endpoint("peer", "peer", DATA_PORT)?.listen()?;
+    let data = lab.endpoint("vm", "peer", DATA_PORT)?;
+    ensure!(data.connect().await.is_err(), "the connection bypassed the proxy");
+
+    let mut client = BufReader::new(lab.endpoint("vm", "peer", 21)?.connect().await?).lines();
+    let (mut server, _) = control.accept().await?;
+    let address = lab.address("peer")?.to_string().replace('.', ",");
+    for reply in ["220 Ready", &format!("227 Entering Passive Mode ({address},100,0)")] {
+        server.write_all(format!("{reply}\r\n").as_bytes()).await?;
+        client.next_line().await?;
+    }
+    data.connect().await?;
     lab.finish()
 }
 
