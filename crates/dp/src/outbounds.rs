@@ -2,12 +2,13 @@
 //! need no change on the host (ADR 0016). The control plane configures Envoy's listeners.
 
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use higuma_model::vip::RANGE as VIP_RANGE;
 use rustix::io::Errno;
 
 use crate::ports::Listener;
+use crate::redirect::Stage;
 use crate::routes::{Change, Route};
 
 /// Never allocated to a name, because its last octet is 0.
@@ -15,11 +16,12 @@ const RESERVED_VIP: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 0);
 /// The port that Envoy listens on for each VIP.
 const PORT: u16 = 80;
 
-/// A guard that routes the VIP range to this host until dropped.
+/// A guard that routes the VIP range to this host. The last one in a network namespace removes the routes when it is
+/// dropped, so that a replacement keeps those of its predecessor.
 #[derive(Debug)]
 pub struct BoundOutbounds {
-    /// Whether this process added the route and must remove it.
-    owns_route: bool,
+    /// Tells other agents that this one needs the routes.
+    announcement: Option<UdpSocket>,
 }
 
 /// A failure to set up `--bind-outbounds`.
@@ -51,19 +53,20 @@ pub enum BindError {
 }
 
 impl BoundOutbounds {
-    /// Adds the route and checks that Envoy can bind its port.
+    /// Adds the routes and checks that Envoy can bind its port.
     ///
     /// # Errors
-    /// Fails if a capability is missing or the port is unavailable. The route is not leaked.
+    /// Fails if a capability is missing or the port is unavailable. The routes are not leaked.
     pub fn bind() -> Result<Self, BindError> {
-        let owns_route = match Route::LOCAL_VIPS.change(Change::Add) {
-            Ok(()) => true,
-            Err(Errno::EXIST) => false,
+        let announcement = Stage::BindingOutbounds.announce();
+        match Route::LOCAL_VIPS.change(Change::Add) {
+            Ok(()) | Err(Errno::EXIST) => {}
             Err(Errno::PERM | Errno::ACCESS) => return Err(BindError::NotPermitted),
             Err(Errno::NETDOWN) => return Err(BindError::LoopbackDown),
             Err(error) => return Err(BindError::Route(error)),
-        };
-        let bound = Self { owns_route };
+        }
+
+        let bound = Self { announcement: announcement.ok() };
         match TcpListener::bind((RESERVED_VIP, PORT)) {
             Ok(_) => Ok(bound),
             Err(error) => Err(match error.kind() {
@@ -86,11 +89,19 @@ impl BoundOutbounds {
 
 impl Drop for BoundOutbounds {
     fn drop(&mut self) {
-        if self.owns_route
-            && let Err(error) = Route::LOCAL_VIPS.change(Change::Remove)
-        {
+        drop(self.announcement.take());
+        if Stage::BindingOutbounds.may_be_announced() {
+            return;
+        }
+
+        if let Err(error) = Route::LOCAL_VIPS.change(Change::Remove) {
             let (range, length) = VIP_RANGE;
             tracing::warn!(%error, "failed to remove the local routes for {range}/{length}");
+        }
+
+        // An agent that has started meanwhile may have found them in place.
+        if Stage::BindingOutbounds.may_be_announced() {
+            Route::LOCAL_VIPS.change(Change::Add).ok();
         }
     }
 }

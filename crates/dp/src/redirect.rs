@@ -215,6 +215,11 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     host::check_privileges()?;
     host::check_no_kuma_rules()?;
     host::check_vips_are_unused()?;
+    ensure!(
+        !is_own_address(vip::RANGE.0.into()) || !Stage::BindingOutbounds.may_be_announced(),
+        "a proxy with --bind-outbounds runs on this host, and the rules would take its calls: stop \
+         it first. Nothing was changed"
+    );
     match check_kernel_settings(&rules) {
         Ok(()) => {}
         // Without any rules, the applications would accept plaintext from anyone.
@@ -267,6 +272,8 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
         )?;
     }
 
+    // A proxy with `--bind-outbounds` leaves these behind if it crashes.
+    Route::LOCAL_VIPS.change(Change::Remove).ok();
     let added = match Route::REDIRECTED_VIPS.change(Change::Add) {
         Err(Errno::EXIST) => false,
         result => result.map(|()| true).context("failed to add the route for VIPs; is `lo` up?")?,

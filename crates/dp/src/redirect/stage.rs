@@ -19,7 +19,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Covers the first health checks of an application that already runs.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A stage in which a transparent proxy accepts connections.
+/// A stage in which a proxy depends on the host's rules or routes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stage {
     /// Other proxies may call this one.
@@ -28,6 +28,8 @@ pub(crate) enum Stage {
     Joining,
     /// The proxy has asked to leave the mesh, and exits after its drain time.
     Draining,
+    /// The proxy is not transparent, and needs the routes of `--bind-outbounds`.
+    BindingOutbounds,
 }
 
 impl Stage {
@@ -36,6 +38,7 @@ impl Stage {
             Self::Serving => Ipv4Addr::new(127, 150, 6, 1),
             Self::Draining => Ipv4Addr::new(127, 150, 6, 2),
             Self::Joining => Ipv4Addr::new(127, 150, 6, 4),
+            Self::BindingOutbounds => Ipv4Addr::new(127, 150, 6, 9),
         }
     }
 
@@ -58,6 +61,11 @@ impl Stage {
 
     pub(super) fn is_announced(self, uid: u32) -> io::Result<bool> {
         Ok(self.users()?.contains(&uid))
+    }
+
+    /// Returns whether a proxy of any user is in this stage, or that is unknown.
+    pub(crate) fn may_be_announced(self) -> bool {
+        !self.users().is_ok_and(|users| users.is_empty())
     }
 
     /// Returns the users whose proxies are in this stage.

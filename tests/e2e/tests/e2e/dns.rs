@@ -2,6 +2,8 @@
 
 use higuma_e2e::*;
 
+use crate::support::ExecExt as _;
+
 const VIP_RANGE: &str = "240.0.0.0/4";
 const CURL_RESOLVE_FAILED: i32 = 6;
 const CURL_CONNECT_FAILED: i32 = 7;
@@ -99,12 +101,18 @@ async fn instance(lab: &Lab, client: &str, host: &str) -> Result<Value> {
 
 #[tokio::test]
 async fn bind_outbounds_cleans_up_and_explains_failures() -> Result<()> {
-    require!(Namespaces, Binary("setpriv"), Binary("curl"));
+    require!(Namespaces, Binary("setpriv"), Binary("curl"), Binary("nft"));
     let lab = Lab::namespaces(zone()).await?;
     let routes =
         || lab.exec("web", "ip").args(["route", "show", "table", "local", "root", VIP_RANGE]).ok();
     routes().await?.assert_stdout("240.0.0.0/5");
     check_neighbor_is_refused(&lab).await?;
+    let standby = lab.cli_on("web", "install transparent-proxy --proxy-user 5678 --standby");
+    standby.fails(1, "a proxy with --bind-outbounds runs on this host").await?;
+
+    // A replacement removes the routes that a crash has left behind.
+    lab.kill("web-dp").await?;
+    lab.start("web-dp").await?;
     lab.signal("web-dp", Signal::TERM)?;
     assert_eq!(lab.wait_exit("web-dp").await?, Some(0));
     assert_eq!(routes().await?.stdout, "");
@@ -133,4 +141,30 @@ async fn check_neighbor_is_refused(lab: &Lab) -> Result<()> {
     let output = curl(lab, "solo", &vip).run().await?;
     ensure!(output.code.is_some_and(|code| CLOSED.contains(&code)), "{output}");
     Ok(())
+}
+
+#[tokio::test]
+async fn replacement_keeps_the_routes_of_its_predecessor() -> Result<()> {
+    require!(Namespaces, Binary("curl"));
+    let topology = zone().configure("proxy", Settings::new().flag("--drain-time", "1h"));
+    let lab = Lab::namespaces(topology).await?;
+    lab.set_resolv_conf("web", &format!("nameserver {}\n", lab.address("solo")?))?;
+    assert_eq!(instance(&lab, "web", "web.mesh").await?, "web");
+
+    lab.signal("web-dp", Signal::TERM)?;
+    let admin = |port: u16, path: &str| curl(&lab, "web", &format!("127.0.0.1:{port}/{path}"));
+    eventually("the proxy drains", || admin(9901, "ready").prints("DRAINING")).await?;
+
+    let mut args = Vec::new();
+    for arg in lab.process("web-dp")?.args() {
+        args.push(arg.replace(":9901", ":9902").replace(":5680", ":5690"));
+    }
+    let mut replacement = lab.exec("web", binary()?).args(&args).into_command()?.spawn()?;
+    eventually("the replacement runs", || admin(9902, "ready").prints("LIVE")).await?;
+
+    admin(9901, "quitquitquit").args(["-X", "POST"]).ok().await?;
+    lab.wait_exit("web-dp").await?;
+    assert_eq!(instance(&lab, "web", "web.mesh").await?, "web");
+    replacement.kill().await?;
+    lab.finish()
 }
