@@ -8,7 +8,7 @@ use higuma_model::vip::RANGE as VIP_RANGE;
 use rustix::io::Errno;
 
 use crate::ports::Listener;
-use crate::redirect::Stage;
+use crate::redirect::{Stage, allow_wildcard_servers, refuse_wildcard_servers};
 use crate::routes::{Change, Route};
 
 /// Never allocated to a name, because its last octet is 0.
@@ -67,6 +67,13 @@ impl BoundOutbounds {
         }
 
         let bound = Self { announcement: announcement.ok() };
+        if let Err(error) = refuse_wildcard_servers() {
+            tracing::warn!(
+                "a server that listens on 0.0.0.0 here will get the calls to its port of any mesh name: \
+                 bind servers to specific addresses, or provide nftables ({error})"
+            );
+        }
+
         match TcpListener::bind((RESERVED_VIP, PORT)) {
             Ok(_) => Ok(bound),
             Err(error) => Err(match error.kind() {
@@ -94,6 +101,7 @@ impl Drop for BoundOutbounds {
             return;
         }
 
+        allow_wildcard_servers();
         if let Err(error) = Route::LOCAL_VIPS.change(Change::Remove) {
             let (range, length) = VIP_RANGE;
             tracing::warn!(%error, "failed to remove the local routes for {range}/{length}");
@@ -102,6 +110,7 @@ impl Drop for BoundOutbounds {
         // An agent that has started meanwhile may have found them in place.
         if Stage::BindingOutbounds.may_be_announced() {
             Route::LOCAL_VIPS.change(Change::Add).ok();
+            refuse_wildcard_servers().ok();
         }
     }
 }

@@ -273,7 +273,9 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     }
 
     // A proxy with `--bind-outbounds` leaves these behind if it crashes.
-    Route::LOCAL_VIPS.change(Change::Remove).ok();
+    if Route::LOCAL_VIPS.change(Change::Remove).is_ok() {
+        allow_wildcard_servers();
+    }
     let added = match Route::REDIRECTED_VIPS.change(Change::Add) {
         Err(Errno::EXIST) => false,
         result => result.map(|()| true).context("failed to add the route for VIPs; is `lo` up?")?,
@@ -544,6 +546,20 @@ pub(crate) async fn warn_if_redirected(listeners: &[Listener]) {
             );
         }
     }
+}
+
+/// Keeps the calls to VIPs from servers that listen on all addresses, which would answer in place of any service.
+/// This is all that a proxy with `--bind-outbounds` needs of nftables.
+///
+/// # Errors
+/// Fails if `nft` is missing, or the kernel refuses the rules.
+pub(crate) fn refuse_wildcard_servers() -> Result<()> {
+    host::nft(&["-f", "-"], &rules::bound_outbounds_script()).map(drop)
+}
+
+/// Undoes [`refuse_wildcard_servers`], if that has succeeded.
+pub(crate) fn allow_wildcard_servers() {
+    host::nft(&["-f", "-"], rules::DELETE_BOUND_OUTBOUNDS).ok();
 }
 
 /// Returns whether the rules are installed and not on standby.

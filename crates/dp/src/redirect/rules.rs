@@ -14,6 +14,10 @@ use super::inbounds::{Announcement, LIVENESS_ADDRESS, LIVENESS_TTL};
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
 pub(super) const DELETE: &str = "table inet higuma\ndelete table inet higuma\n";
 
+/// Like [`DELETE`], for the table of [`bound_outbounds_script`].
+pub(super) const DELETE_BOUND_OUTBOUNDS: &str =
+    "table ip higuma_outbounds\ndelete table ip higuma_outbounds\n";
+
 /// Only new connections are redirected. Connection tracking may first see an open one mid-stream.
 const NOT_SYN: &str = "tcp flags & (syn | ack) != syn return";
 /// The VIPs: 240.0.0.0/4 without the broadcast address.
@@ -170,6 +174,21 @@ pub(super) fn stop_redirecting() -> String {
 
 /// A saved copy of the table can have the flag of a mesh that is no longer permissive.
 pub(super) const FORGET_MODE: &str = "flush set inet higuma permissive\n";
+
+/// Returns a script for a host whose own addresses include the VIPs. Only Envoy's listeners may get their traffic.
+pub(super) fn bound_outbounds_script() -> String {
+    format!(
+        "{DELETE_BOUND_OUTBOUNDS}table ip higuma_outbounds {{
+  chain input {{
+    type filter hook input priority filter;
+    ip daddr {VIPS} meta l4proto udp reject
+    {NOT_SYN}
+    ip daddr {VIPS} meta l4proto tcp socket wildcard 1 reject with tcp reset
+  }}
+}}
+"
+    )
+}
 
 /// Returns a script that captures the queries to `server` before the agent has announced it.
 pub(super) fn add_resolver(server: IpAddr) -> String {

@@ -106,7 +106,7 @@ async fn bind_outbounds_cleans_up_and_explains_failures() -> Result<()> {
     let routes =
         || lab.exec("web", "ip").args(["route", "show", "table", "local", "root", VIP_RANGE]).ok();
     routes().await?.assert_stdout("240.0.0.0/5");
-    check_neighbor_is_refused(&lab).await?;
+    check_vips_are_private(&lab).await?;
     let standby = lab.cli_on("web", "install transparent-proxy --proxy-user 5678 --standby");
     standby.fails(1, "a proxy with --bind-outbounds runs on this host").await?;
 
@@ -116,6 +116,7 @@ async fn bind_outbounds_cleans_up_and_explains_failures() -> Result<()> {
     lab.signal("web-dp", Signal::TERM)?;
     assert_eq!(lab.wait_exit("web-dp").await?, Some(0));
     assert_eq!(routes().await?.stdout, "");
+    assert_eq!(lab.exec("web", "nft").args(["list", "ruleset"]).ok().await?.stdout, "");
 
     let args = lab.process("web-dp")?.args();
     let drop_capability = ["--bounding-set=-net_admin", "--inh-caps=-net_admin"];
@@ -128,13 +129,17 @@ async fn bind_outbounds_cleans_up_and_explains_failures() -> Result<()> {
     lab.finish()
 }
 
-/// A neighbor that routes the VIPs to a workload must not be able to call with its identity.
-async fn check_neighbor_is_refused(lab: &Lab) -> Result<()> {
+/// Checks that VIPs connect only the workload to its proxy. A neighbor must not be able to call with its identity.
+async fn check_vips_are_private(lab: &Lab) -> Result<()> {
     const CLOSED: [i32; 3] = [52, 55, 56];
 
     lab.set_resolv_conf("web", &format!("nameserver {}\n", lab.address("solo")?))?;
     let call = || curl(lab, "web", "web.mesh").args(["-o", "/dev/null", "-w", "%{remote_ip}"]).ok();
     let vip = eventually("the workload calls a name", call).await?.stdout;
+
+    // A local server must not answer for the service on its own port.
+    let _server = lab.network("web")?.endpoint(([0, 0, 0, 0], 6379)).listen()?;
+    curl(lab, "web", "web.mesh:6379").exits(CURL_CONNECT_FAILED).await?;
 
     let route = format!("route add {VIP_RANGE} via {}", lab.address("web")?);
     lab.network("solo")?.configure("ip -batch -", &route)?;
