@@ -62,6 +62,9 @@ pub struct Request {
     /// The `serviceAddress` values of a transparent proxy that belong to this host.
     #[serde(skip)]
     pub local_service_addresses: BTreeSet<IpAddr>,
+    /// The inbound port, if the agent has picked it and other hosts can reach it.
+    #[serde(skip)]
+    pub automatic_port: Option<u16>,
 }
 
 /// The agent and Envoy versions.
@@ -105,6 +108,7 @@ impl Request {
             capabilities: Capabilities::ALL,
             resolver: None,
             max_connections: None,
+            automatic_port: None,
             local_service_addresses: local_service_addresses(document),
             version: Versions {
                 higuma_dp: DpVersion { version: env!("CARGO_PKG_VERSION") },

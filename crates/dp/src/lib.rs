@@ -108,17 +108,27 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
         }
     }
     let dns_port = transparent.map(|_| args.dns_port);
-    let outbounds = args.bind_outbounds.then(BoundOutbounds::bind).transpose()?;
+    let outbounds = args.bind_outbounds.then(|| BoundOutbounds::bind(&document)).transpose()?;
+    let automatic_port = reserved_port.as_ref().and_then(|it| exposed_port(&document, it.port));
     let sidecar = Sidecar {
         outbounds,
         health_checks: !args.no_health_checks,
         reserved_port,
+        automatic_port,
         dns_port,
         families,
         max_inbound_connections: args.max_inbound_connections,
         kubelet: args.kubelet,
     };
     run_proxy(document, args.proxy, Launcher::current_exe(), sidecar).await
+}
+
+/// Returns `port` if an inbound uses it on an address that other hosts can reach.
+fn exposed_port(document: &ProxyDocument, port: u16) -> Option<u16> {
+    let inbounds = document.dataplane()?.networking.inbound;
+    let inbound = inbounds.iter().find(|inbound| inbound.port == port)?;
+    let address: std::net::IpAddr = inbound.address.parse().ok()?;
+    (!address.is_loopback()).then_some(port)
 }
 
 /// Rejects the addresses with which the application of a transparent proxy could see its callers as its own host.

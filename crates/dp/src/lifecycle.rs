@@ -71,6 +71,8 @@ pub struct Sidecar {
     pub health_checks: bool,
     /// The automatic port of `--service`, held until the proxy drains.
     pub reserved_port: Option<ReservedPort>,
+    /// See [`Request::automatic_port`].
+    pub automatic_port: Option<u16>,
     /// The port of the DNS proxy. Set for a transparent proxy.
     pub dns_port: Option<u16>,
     /// The address families of a transparent proxy.
@@ -410,6 +412,7 @@ impl Proxy {
             self.binary.version.clone(),
         );
         request.bind_outbounds = self.sidecar.outbounds.is_some();
+        request.automatic_port = self.sidecar.automatic_port;
         request.metrics = self.metrics_addr;
         request.capabilities = self.args.capabilities;
         request.resolver = self.resolver;

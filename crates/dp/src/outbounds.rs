@@ -1,20 +1,20 @@
 //! Local routing for the VIPs of `.mesh` names. Routes cover the whole range, so new services
 //! need no change on the host (ADR 0016). The control plane configures Envoy's listeners.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
-use higuma_model::vip::RANGE as VIP_RANGE;
+use higuma_model::vip::{PORT, RANGE as VIP_RANGE};
 use rustix::io::Errno;
 
+use crate::ProxyDocument;
 use crate::ports::Listener;
-use crate::redirect::{Stage, allow_wildcard_servers, refuse_wildcard_servers};
+use crate::redirect::{Stage, install_vip_rules, remove_vip_rules};
 use crate::routes::{Change, Route};
 
 /// Never allocated to a name, because its last octet is 0.
 const RESERVED_VIP: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 0);
-/// The port that Envoy listens on for each VIP.
-const PORT: u16 = 80;
 
 /// A guard that routes the VIP range to this host. The last one in a network namespace removes the routes when it is
 /// dropped, so that a replacement keeps those of its predecessor.
@@ -22,6 +22,8 @@ const PORT: u16 = 80;
 pub struct BoundOutbounds {
     /// Tells other agents that this one needs the routes.
     announcement: Option<UdpSocket>,
+    /// The ports of VIPs that are not redirected.
+    bound_ports: BTreeSet<u16>,
 }
 
 /// A failure to set up `--bind-outbounds`.
@@ -53,11 +55,11 @@ pub enum BindError {
 }
 
 impl BoundOutbounds {
-    /// Adds the routes and checks that Envoy can bind its port.
+    /// Adds the routes and rules, and checks that Envoy can bind its port.
     ///
     /// # Errors
     /// Fails if a capability is missing or the port is unavailable. The routes are not leaked.
-    pub fn bind() -> Result<Self, BindError> {
+    pub fn bind(document: &ProxyDocument) -> Result<Self, BindError> {
         let announcement = Stage::BindingOutbounds.announce();
         match Route::LOCAL_VIPS.change(Change::Add) {
             Ok(()) | Err(Errno::EXIST) => {}
@@ -66,11 +68,13 @@ impl BoundOutbounds {
             Err(error) => return Err(BindError::Route(error)),
         }
 
-        let bound = Self { announcement: announcement.ok() };
-        if let Err(error) = refuse_wildcard_servers() {
+        let networking = document.dataplane().unwrap_or_default().networking;
+        let bound_ports = networking.bound_vip_ports();
+        let bound = Self { announcement: announcement.ok(), bound_ports };
+        if let Err(error) = install_vip_rules(&bound.bound_ports) {
             tracing::warn!(
-                "a server that listens on 0.0.0.0 here will get the calls to its port of any mesh name: \
-                 bind servers to specific addresses, or provide nftables ({error})"
+                "mesh names work only on port {PORT}, and a server that listens on 0.0.0.0 here will \
+                 get the calls to its port of any of them: provide nftables ({error})"
             );
         }
 
@@ -101,7 +105,7 @@ impl Drop for BoundOutbounds {
             return;
         }
 
-        allow_wildcard_servers();
+        remove_vip_rules();
         if let Err(error) = Route::LOCAL_VIPS.change(Change::Remove) {
             let (range, length) = VIP_RANGE;
             tracing::warn!(%error, "failed to remove the local routes for {range}/{length}");
@@ -110,7 +114,7 @@ impl Drop for BoundOutbounds {
         // An agent that has started meanwhile may have found them in place.
         if Stage::BindingOutbounds.may_be_announced() {
             Route::LOCAL_VIPS.change(Change::Add).ok();
-            refuse_wildcard_servers().ok();
+            install_vip_rules(&self.bound_ports).ok();
         }
     }
 }

@@ -13,6 +13,7 @@ pub(crate) mod pod;
 mod rules;
 mod stage;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -274,7 +275,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
 
     // A proxy with `--bind-outbounds` leaves these behind if it crashes.
     if Route::LOCAL_VIPS.change(Change::Remove).is_ok() {
-        allow_wildcard_servers();
+        remove_vip_rules();
     }
     let added = match Route::REDIRECTED_VIPS.change(Change::Add) {
         Err(Errno::EXIST) => false,
@@ -548,17 +549,17 @@ pub(crate) async fn warn_if_redirected(listeners: &[Listener]) {
     }
 }
 
-/// Keeps the calls to VIPs from servers that listen on all addresses, which would answer in place of any service.
+/// Redirects the calls to VIPs, except on `bound_ports`, and keeps them from servers that listen on all addresses.
 /// This is all that a proxy with `--bind-outbounds` needs of nftables.
 ///
 /// # Errors
 /// Fails if `nft` is missing, or the kernel refuses the rules.
-pub(crate) fn refuse_wildcard_servers() -> Result<()> {
-    host::nft(&["-f", "-"], &rules::bound_outbounds_script()).map(drop)
+pub(crate) fn install_vip_rules(bound_ports: &BTreeSet<u16>) -> Result<()> {
+    host::nft(&["-f", "-"], &rules::bound_outbounds_script(bound_ports)).map(drop)
 }
 
-/// Undoes [`refuse_wildcard_servers`], if that has succeeded.
-pub(crate) fn allow_wildcard_servers() {
+/// Undoes [`install_vip_rules`], if that has succeeded.
+pub(crate) fn remove_vip_rules() {
     host::nft(&["-f", "-"], rules::DELETE_BOUND_OUTBOUNDS).ok();
 }
 

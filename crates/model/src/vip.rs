@@ -10,7 +10,7 @@
 //! records, `dns` resolves them and `xds` creates their listeners.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use higuma_meter::Steps;
@@ -30,6 +30,12 @@ const GENERATED_DOMAIN: &str = "mesh.local";
 
 /// The network and prefix length of all VIPs.
 pub const RANGE: (Ipv4Addr, u8) = (Ipv4Addr::new(240, 0, 0, 0), 4);
+
+/// The port on which each VIP leads to its service, regardless of the instances' ports.
+pub const PORT: u16 = 80;
+
+/// Where a proxy with `--bind-outbounds` receives the calls to other ports. No name gets an address that ends in 0.
+pub const REDIRECT: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(240, 0, 1, 0), PORT);
 
 /// Maximum number of allocated VIPs. Each takes about 200 bytes of memory, 13 MB in total.
 pub const MAX_VIPS: usize = 65_536;

@@ -1,10 +1,12 @@
 //! Dataplane tokens and the checks of their claims against a proxy.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use higuma_model::labels::{self, NAMESPACE};
 use higuma_model::spec::{Dataplane, PROTOCOL_TAG, Tags, ZONE_TAG};
 use higuma_model::{Key, Labels};
+use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::jwt::Claims;
@@ -46,6 +48,9 @@ pub struct DataplaneClaims {
     /// Forbids labels that are not among `tags`. It is issued with `strict_tags`, but earlier credentials lack it.
     #[serde(rename = "StrictLabels", default, skip_serializing_if = "std::ops::Not::not")]
     pub strict_labels: bool,
+    /// The networks in which the proxy may advertise addresses. Not in Kuma.
+    #[serde(rename = "Addresses", default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<IpNet>,
     #[serde(rename = "Type", default)]
     pub kind: String,
     #[serde(rename = "Workload", default)]
@@ -99,6 +104,36 @@ pub enum ClaimMismatch {
          credential with --tag {NAMESPACE}={0}"
     )]
     Namespace(String),
+    #[error(
+        "the credential restricts the proxy's addresses to {allowed:?}, but it advertises \
+         {actual:?}: use one of those IP addresses, or issue the credential with another --address"
+    )]
+    Address { allowed: Vec<IpNet>, actual: String },
+}
+
+/// Parses an entry of [`DataplaneClaims::addresses`], such as `10.1.0.3` or `10.1.0.0/24`.
+///
+/// # Errors
+/// Fails for any other text, and for a range with host bits, which may be wider than intended.
+pub fn parse_network(text: &str) -> Result<IpNet, InvalidNetwork> {
+    if let Ok(address) = text.parse::<IpAddr>() {
+        return Ok(address.to_canonical().into());
+    }
+
+    let network: IpNet = text.parse().map_err(|_| InvalidNetwork::Syntax)?;
+    if network != network.trunc() {
+        return Err(InvalidNetwork::HostBits(network));
+    }
+    Ok(network)
+}
+
+/// The reason that [`parse_network`] has failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidNetwork {
+    #[error("must be an IP address or a CIDR range, such as 10.1.0.0/24")]
+    Syntax,
+    #[error("has host bits: use {} for one host, or {} for its network", .0.addr(), .0.trunc())]
+    HostBits(IpNet),
 }
 
 impl DataplaneClaims {
@@ -170,6 +205,31 @@ impl DataplaneClaims {
         Ok(())
     }
 
+    /// Checks the addresses at which a proxy asks to be called. An ingress connects to them without verifying who answers.
+    ///
+    /// # Errors
+    /// Returns the first address outside the claim. That includes any DNS name, whose owner could point it anywhere.
+    pub fn check_addresses(&self, dataplane: &Dataplane) -> Result<(), ClaimMismatch> {
+        if self.addresses.is_empty() {
+            return Ok(());
+        }
+
+        let networking = &dataplane.networking;
+        let of_inbounds = networking.inbound.iter().map(|inbound| networking.endpoint_of(inbound));
+        for text in of_inbounds.chain([networking.endpoint()]) {
+            let is_allowed = text.parse::<IpAddr>().is_ok_and(|address| self.allows(address));
+            if !is_allowed {
+                let allowed = self.addresses.clone();
+                return Err(ClaimMismatch::Address { allowed, actual: text.to_owned() });
+            }
+        }
+        Ok(())
+    }
+
+    fn allows(&self, address: IpAddr) -> bool {
+        self.addresses.iter().any(|network| network.contains(&address.to_canonical()))
+    }
+
     fn check_namespace(&self, namespace: Option<&String>) -> Result<(), ClaimMismatch> {
         let is_bound = |name| self.tags.get(NAMESPACE).is_some_and(|bound| bound.contains(name));
         match namespace {
@@ -237,12 +297,31 @@ mod tests {
             tags: BTreeMap::new(),
             strict_tags: false,
             strict_labels: false,
+            addresses: Vec::new(),
             kind: String::new(),
             workload: String::new(),
             validity: Validity::new(Timestamp(0), 60).unwrap(),
         };
         change(&mut claims);
         claims
+    }
+
+    #[test]
+    fn parses_addresses_and_ranges() {
+        for (text, expected) in [
+            ("10.1.0.3", "10.1.0.3/32"),
+            ("::ffff:10.1.0.3", "10.1.0.3/32"),
+            ("fd00::/64", "fd00::/64"),
+        ] {
+            assert_eq!(parse_network(text).unwrap().to_string(), expected);
+        }
+
+        assert_eq!(parse_network("web.internal"), Err(InvalidNetwork::Syntax));
+        let error = parse_network("10.1.0.3/24").unwrap_err().to_string();
+        assert_eq!(
+            error,
+            "has host bits: use 10.1.0.3 for one host, or 10.1.0.0/24 for its network"
+        );
     }
 
     #[test]

@@ -23,7 +23,7 @@ mod validity;
 mod zone;
 
 pub use certificate::dataplane_uri;
-pub use dataplane::{ClaimMismatch, DataplaneClaims};
+pub use dataplane::{ClaimMismatch, DataplaneClaims, InvalidNetwork, parse_network};
 pub use jwt::{Claims, MAX_TOKEN_BYTES, TokenError, VerifiedCredential, sign};
 pub use key::{KeyError, derive_public_key_pem, generate, public_key_pem};
 pub use kind::{KUMA_KEY_PREFIX, MAX_REVOKED, TokenKind};

@@ -210,6 +210,7 @@ fn zone_verifies_without_private_key() {
         tags: BTreeMap::from([("kuma.io/service".to_owned(), vec!["web".to_owned()])]),
         strict_tags: false,
         strict_labels: false,
+        addresses: Vec::new(),
         kind: String::new(),
         workload: String::new(),
         validity: claims().validity,

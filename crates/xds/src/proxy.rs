@@ -22,6 +22,10 @@ pub struct Proxy {
     pub zone: Arc<str>,
     /// Whether Envoy listens on the VIPs of `.mesh` names, which its host routes locally.
     pub bind_outbounds: bool,
+    /// Whether its agent redirects the calls to most ports of those VIPs, to [`higuma_model::vip::REDIRECT`].
+    pub redirects_vips: bool,
+    /// The inbound port that its agent has picked. Only proxies learn of it, so no other client needs it.
+    pub automatic_port: Option<u16>,
     /// The address on which the agent serves Envoy and application metrics, if it does.
     pub metrics: Option<SocketAddr>,
     /// Whether the agent forwards access logs to TCP collectors.
@@ -116,6 +120,8 @@ impl Proxy {
             kind,
             zone,
             bind_outbounds: false,
+            redirects_vips: false,
+            automatic_port: None,
             metrics: None,
             forwards_logs: true,
             unwritable_logs: BTreeSet::new(),

@@ -271,7 +271,7 @@ impl Principal {
         }
     }
 
-    /// Checks that the credential lets a proxy ask for these labels and tags.
+    /// Checks that the credential lets a proxy ask for these labels, tags and addresses.
     pub(super) fn check_request(
         &self,
         labels: &Labels,
@@ -281,6 +281,7 @@ impl Principal {
         match &self.grant {
             Grant::Dataplane(_, claims) => {
                 claims.check_namespace_tags(dataplane)?;
+                claims.check_addresses(dataplane)?;
                 claims.check_labels(labels)
             }
             _ => Ok(()),

@@ -33,6 +33,10 @@ pub(crate) const SYSTEM_ROOTS_KEY: &str = "higuma.system-roots";
 pub(crate) const NODE_ADDRESS_KEY: &str = "higuma.node-address";
 /// The `serviceAddress` values that belong to the proxy's host, separated by commas.
 const LOCAL_SERVICE_ADDRESSES_KEY: &str = "higuma.local-service-addresses";
+/// Set to `true` by an agent that redirects the calls to most ports of VIPs.
+const REDIRECTS_VIPS_KEY: &str = "higuma.redirects-vips";
+/// The inbound port, if the agent has picked it.
+const AUTOMATIC_PORT_KEY: &str = "higuma.automatic-port";
 /// What the operator of the proxy's host lets policies do. Older agents do not send it.
 const CAPABILITIES_KEY: &str = "higuma.capabilities";
 /// How many connections an ingress or an egress accepts.
@@ -176,6 +180,8 @@ pub(super) fn describe(node: &Node, key: Key, zone: &Zone) -> Proxy {
         revision: ListenerRevision::from_metadata(metadata_str(node, ListenerRevision::KEY)),
         limits_connections: metadata_str(node, LIMITS_CONNECTIONS_KEY) == Some("true"),
         bind_outbounds,
+        redirects_vips: metadata_str(node, REDIRECTS_VIPS_KEY) == Some("true"),
+        automatic_port: metadata_str(node, AUTOMATIC_PORT_KEY).and_then(|port| port.parse().ok()),
         metrics,
         forwards_logs,
         system_roots: metadata_str(node, SYSTEM_ROOTS_KEY)

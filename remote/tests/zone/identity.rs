@@ -205,6 +205,31 @@ async fn tags_and_labels_cannot_impersonate_another_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn proxy_advertises_only_the_addresses_of_its_token() {
+    let zone = zone().await;
+    let mut web = Client::new(&zone, "web-1", "web", 18001).await;
+    web.token = zone.token(&json!({"mesh": "default", "addresses": ["10.1.0.0/24"]})).await;
+    web.document["networking"]["address"] = json!("10.1.0.3");
+
+    for address in ["10.2.0.9", "::ffff:10.2.0.9", "etcd.internal"] {
+        for field in ["address", "advertisedAddress"] {
+            let mut hostile = web.clone();
+            hostile.document["networking"][field] = json!(address);
+            hostile.assert_rejected(&zone, "restricts the proxy's addresses").await;
+        }
+    }
+
+    let mut hostile = web.clone();
+    hostile.document["networking"]["inbound"][0]["address"] = json!("10.2.0.9");
+    hostile.assert_rejected(&zone, "restricts the proxy's addresses").await;
+
+    // Nobody connects to the address of a container behind NAT.
+    web.document["networking"]["address"] = json!("172.17.0.2");
+    web.document["networking"]["advertisedAddress"] = json!("10.1.0.3");
+    web.connect(&zone).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_credential_assigns_namespace() {
     const NAMESPACE: &str = "k8s.kuma.io/namespace";
     let zone = zone().await;

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use higuma_tokens::parse_network;
+use ipnet::IpNet;
 
 use super::{Connection, WaitFlags};
 use crate::output::Format;
@@ -42,8 +44,9 @@ Examples:
   # Create a token for one proxy name. Without --tag, it can claim any service
   higuma generate dataplane-token --mesh shop --name web-1 --valid-for 30d > web-1.token
 
-  # Create a token for all proxies of one service
-  higuma generate dataplane-token --mesh shop --tag kuma.io/service=web --valid-for 30d > web.token
+  # Create a token for all proxies of one service in one subnet
+  higuma generate dataplane-token --mesh shop --tag kuma.io/service=web --address 10.1.0.0/24 \\
+    --valid-for 30d > web.token
 
   # Use the token on the workload's host
   higuma dp run --dataplane-file web.yaml --dataplane-token-file web.token \\
@@ -66,6 +69,11 @@ pub(crate) struct DataplaneTokenArgs {
     /// The tags kuma.io/zone and kuma.io/protocol are always allowed.
     #[arg(long)]
     pub(crate) strict_tags: bool,
+    /// Restrict the proxy's address to this IP or range (repeatable)
+    ///
+    /// Without it, the proxy can make its zone's ingress connect to any address.
+    #[arg(long, value_name = "IP|CIDR", value_delimiter = ',', value_parser = parse_network)]
+    pub(crate) address: Vec<IpNet>,
     /// Restrict the kuma.io/workload label to this value
     #[arg(long)]
     pub(crate) workload: Option<String>,

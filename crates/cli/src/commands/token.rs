@@ -55,6 +55,14 @@ pub(crate) async fn generate_dataplane_token(args: &DataplaneTokenArgs) -> Resul
              with --tag kuma.io/service=NAME",
         );
     }
+    if args.address.is_empty() {
+        note(
+            "warning: this token lets a proxy make its zone's ingress connect to any address; \
+             restrict it with --address IP or --address CIDR",
+        );
+    } else {
+        body["addresses"] = json!(args.address);
+    }
     if args.offline.signing_key.is_none() {
         return generate(&args.connection, "dataplane", body).await;
     }
@@ -67,6 +75,7 @@ pub(crate) async fn generate_dataplane_token(args: &DataplaneTokenArgs) -> Resul
         tags: tags.collect(),
         strict_tags: args.strict_tags,
         strict_labels: args.strict_tags,
+        addresses: args.address.clone(),
         kind: String::new(),
         workload: workload.unwrap_or_default().to_owned(),
         validity: validity(args.valid_for)?,

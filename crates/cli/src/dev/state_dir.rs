@@ -128,6 +128,7 @@ impl StateDir {
                 tags: BTreeMap::new(),
                 strict_tags: false,
                 strict_labels: false,
+                addresses: Vec::new(),
                 kind: String::new(),
                 workload: String::new(),
                 validity: validity(Duration::from_hours(3650 * 24))?,

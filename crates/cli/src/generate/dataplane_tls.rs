@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use clap::Args;
 use higuma_model::DEFAULT_MESH;
 use higuma_serve::pki::Subject;
+use higuma_tokens::parse_network;
+use ipnet::IpNet;
 
 use super::cluster_tls::{check_ca_lifetime, check_existing, days, load_ca};
 use crate::args::parse_tag;
@@ -41,6 +43,11 @@ pub(super) struct DataplaneTlsArgs {
     /// The tags kuma.io/zone and kuma.io/protocol are always allowed.
     #[arg(long)]
     strict_tags: bool,
+    /// Restrict the proxy's address to this IP or range (repeatable)
+    ///
+    /// Without it, the proxy can make its zone's ingress connect to any address.
+    #[arg(long, value_name = "IP|CIDR", value_delimiter = ',', value_parser = parse_network)]
+    address: Vec<IpNet>,
     /// Validity period of the certificate
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
@@ -66,7 +73,14 @@ pub(super) fn dataplane_tls(args: &DataplaneTlsArgs) -> Result<(), Failure> {
             "--tag {tag}: {reason}; use a dataplane token instead"
         )));
     }
-    let uris = vec![higuma_tokens::dataplane_uri(&args.mesh, &args.name, &tags, args.strict_tags)];
+    let uri = higuma_tokens::dataplane_uri(
+        &args.mesh,
+        &args.name,
+        &tags,
+        args.strict_tags,
+        &args.address,
+    );
+    let uris = vec![uri];
     let subjects = [Subject { common_name: name.clone(), uris, ..Subject::default() }];
     check_existing(&args.out, &subjects, args.renew)?;
     let authority = load_ca(&args.out)?.ok_or_else(|| {

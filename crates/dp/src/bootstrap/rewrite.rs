@@ -17,6 +17,7 @@ const RECONNECT_MAX: &str = "2s";
 const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
 const DNS_RESOLVER: &str = "typedDnsResolverConfig";
 const LOCAL_SERVICE_ADDRESSES: &str = "higuma.local-service-addresses";
+const AUTOMATIC_PORT: &str = "higuma.automatic-port";
 const SERVER_NAMES: &str = "/staticResources/clusters/0/transportSocket/typedConfig\
     /commonTlsContext/validationContext/matchTypedSubjectAltNames";
 
@@ -60,6 +61,14 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
             Vec::from_iter(request.local_service_addresses.iter().map(ToString::to_string));
         if !addresses.is_empty() {
             metadata.insert(LOCAL_SERVICE_ADDRESSES.to_owned(), json!(addresses.join(",")));
+        }
+
+        metadata.remove(AUTOMATIC_PORT);
+        if let Some(port) = request.automatic_port {
+            metadata.insert(AUTOMATIC_PORT.to_owned(), json!(port.to_string()));
+        }
+        if request.bind_outbounds {
+            metadata.insert("higuma.redirects-vips".to_owned(), json!("true"));
         }
     }
     limit_connections(config, request);

@@ -176,9 +176,15 @@ pub(super) fn stop_redirecting() -> String {
 pub(super) const FORGET_MODE: &str = "flush set inet higuma permissive\n";
 
 /// Returns a script for a host whose own addresses include the VIPs. Only Envoy's listeners may get their traffic.
-pub(super) fn bound_outbounds_script() -> String {
+pub(super) fn bound_outbounds_script(bound_ports: &BTreeSet<u16>) -> String {
+    let ports = Vec::from_iter(bound_ports.iter().map(u16::to_string)).join(", ");
+    let listener = higuma_model::vip::REDIRECT;
     format!(
         "{DELETE_BOUND_OUTBOUNDS}table ip higuma_outbounds {{
+  chain output {{
+    type nat hook output priority -110;
+    ip daddr {VIPS} tcp dport != {{ {ports} }} dnat to {listener}
+  }}
   chain input {{
     type filter hook input priority filter;
     ip daddr {VIPS} meta l4proto udp reject

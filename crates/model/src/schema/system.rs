@@ -62,6 +62,7 @@ pub(super) const MTLS_PROGRESS: &[Field] = &[
     field(4, "signedBy", Text),
     field(5, "trusts", List(&Text)),
     field(6, "identities", List(&Text)),
+    field(7, "isSwitching", Bool),
 ];
 
 /// Specific to Higuma.

@@ -1,12 +1,14 @@
 //! Dataplane: `kuma.mesh.v1alpha1.Dataplane`.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::{BackendRef, MetricsBackend, Protocol, Tags, TransparentProxying};
 use super::{PROTOCOL_TAG, SERVICE_TAG};
-use crate::{Kind, KindSpec};
+use crate::{Kind, KindSpec, vip};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -56,6 +58,35 @@ impl Networking {
     /// Returns the transparent proxy settings, if the host redirects traffic to the proxy.
     pub fn transparent(&self) -> Option<&TransparentProxying> {
         self.transparent_proxying.as_deref().filter(|settings| settings.is_enabled())
+    }
+
+    /// Returns the IP address or DNS name at which other proxies call this one by default.
+    pub fn endpoint(&self) -> &str {
+        if self.advertised_address.is_empty() { &self.address } else { &self.advertised_address }
+    }
+
+    /// Returns the IP address or DNS name at which other proxies call an inbound.
+    pub fn endpoint_of<'a>(&'a self, inbound: &'a Inbound) -> &'a str {
+        let has_own = inbound.address.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified());
+        if has_own && self.advertised_address.is_empty() {
+            return &inbound.address;
+        }
+        self.endpoint()
+    }
+
+    /// Returns the ports that the proxy listens on with `--bind-outbounds`. Calls to the other ports of a VIP are
+    /// redirected, because a socket there would keep an application from listening on all addresses.
+    ///
+    /// Those of wildcard listeners are bound too, since Envoy would hand them a redirected call that has no listener.
+    pub fn bound_vip_ports(&self) -> BTreeSet<u16> {
+        let is_wildcard = |text: &str| text.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
+        let inbounds = self.inbound.iter().filter(|inbound| is_wildcard(&inbound.address));
+        let outbounds = self.outbound.iter().filter(|outbound| is_wildcard(&outbound.address));
+
+        let mut ports = BTreeSet::from([vip::PORT]);
+        ports.extend(inbounds.map(|inbound| inbound.port));
+        ports.extend(outbounds.map(|outbound| outbound.port));
+        ports
     }
 }
 

@@ -22,6 +22,10 @@ pub struct MtlsProgress {
     pub takes_tls: bool,
     /// Whether outbounds use mTLS.
     pub sends_tls: bool,
+    /// Whether outbounds have only just begun to use mTLS, or are about to stop. Even an inbound that is stricter than
+    /// its mesh must then accept plaintext.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_switching: bool,
     /// The CA backend that issues proxy certificates, or empty for none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub signed_by: String,
@@ -78,6 +82,7 @@ impl MtlsProgress {
             takes_plain: enabled.is_some_and(|backend| backend.mode == MtlsMode::Permissive),
             takes_tls: true,
             sends_tls: true,
+            is_switching: false,
             signed_by,
             trusts: listed.map(|it| it.name.clone()).chain(identities.backends()).collect(),
             identities: identities.0.keys().cloned().collect(),
@@ -97,8 +102,9 @@ impl MtlsProgress {
     pub fn next(&self, target: &Self) -> Option<Self> {
         let mut next = target.clone();
         if self.sends_tls != target.sends_tls {
-            let accepted = if target.sends_tls { self.takes_tls } else { self.takes_plain };
+            let accepted = if target.sends_tls { self.takes_tls } else { self.is_switching };
             next.sends_tls = if accepted { target.sends_tls } else { self.sends_tls };
+            next.is_switching = next.sends_tls;
             (next.takes_plain, next.takes_tls) = (true, true);
         }
         if next.takes_tls && !self.signed_by.is_empty() && self.signed_by != target.signed_by {
@@ -132,12 +138,14 @@ impl MtlsProgress {
 
     /// Returns whether this step differs from `previous` only in accepting plaintext, which depends on no earlier step.
     pub fn only_adds_plaintext_to(&self, previous: &Self) -> bool {
-        *self == Self { takes_plain: true, ..previous.clone() }
+        let is_switching = previous.is_switching || self.is_switching;
+        *self == Self { takes_plain: true, is_switching, ..previous.clone() }
     }
 
     /// Returns whether this step rejects any traffic that `previous` accepted.
     pub fn is_stricter_than(&self, previous: &Self) -> bool {
         previous.takes_plain && !self.takes_plain
+            || previous.is_switching && !self.is_switching && self.sends_tls
             || previous.takes_tls && !self.takes_tls
             || !previous.trusts.is_subset(&self.trusts)
     }
@@ -152,7 +160,11 @@ mod tests {
         let accepts = [(progress.takes_plain, "plain"), (progress.takes_tls, "tls")];
         let accepts: Vec<_> =
             accepts.iter().filter(|(accepted, _)| *accepted).map(|(_, name)| *name).collect();
-        let sends = if progress.sends_tls { "tls" } else { "plain" };
+        let sends = match (progress.sends_tls, progress.is_switching) {
+            (true, true) => "switching",
+            (true, false) => "tls",
+            (false, _) => "plain",
+        };
         let trusts = progress.trusts.iter().map(String::as_str).collect::<Vec<_>>().join(",");
         format!("{}>{sends} {}/{trusts}", accepts.join("+"), progress.signed_by)
     }
@@ -187,22 +199,35 @@ mod tests {
                 "on",
                 &off,
                 &permissive,
-                &["plain+tls>plain ca-1/ca-1", "plain+tls>tls ca-1/ca-1"][..],
+                &[
+                    "plain+tls>plain ca-1/ca-1",
+                    "plain+tls>switching ca-1/ca-1",
+                    "plain+tls>tls ca-1/ca-1",
+                ][..],
             ),
             ("strict", &permissive, &strict, &["tls>tls ca-1/ca-1"]),
             ("permissive again", &strict, &permissive, &["plain+tls>tls ca-1/ca-1"]),
-            ("off", &permissive, &off, &["plain+tls>plain ca-1/ca-1", "plain>plain /"]),
+            (
+                "off",
+                &permissive,
+                &off,
+                &["plain+tls>switching ca-1/ca-1", "plain+tls>plain ca-1/ca-1", "plain>plain /"],
+            ),
             (
                 "off to strict",
                 &off,
                 &strict,
-                &["plain+tls>plain ca-1/ca-1", "plain+tls>tls ca-1/ca-1", "tls>tls ca-1/ca-1"],
+                &[
+                    "plain+tls>plain ca-1/ca-1",
+                    "plain+tls>switching ca-1/ca-1",
+                    "tls>tls ca-1/ca-1",
+                ],
             ),
             (
                 "strict to off",
                 &strict,
                 &off,
-                &["plain+tls>tls ca-1/ca-1", "plain+tls>plain ca-1/ca-1", "plain>plain /"],
+                &["plain+tls>switching ca-1/ca-1", "plain+tls>plain ca-1/ca-1", "plain>plain /"],
             ),
             (
                 "CA rotation",

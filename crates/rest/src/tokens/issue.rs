@@ -127,8 +127,16 @@ fn zone_claims(request: &ZoneTokenRequest, own_zone: Option<&str>) -> Result<Zon
 }
 
 fn dataplane_claims(request: DataplaneTokenRequest) -> Result<DataplaneClaims, ApiError> {
-    let DataplaneTokenRequest { mesh, name, tags, strict_tags, kind, workload, valid_for } =
-        request;
+    let DataplaneTokenRequest {
+        mesh,
+        name,
+        tags,
+        strict_tags,
+        addresses,
+        kind,
+        workload,
+        valid_for,
+    } = request;
     let tags = tags.unwrap_or_default();
     let mut validator = Validator::default();
     validator.check_name("mesh", &mesh);
@@ -150,6 +158,18 @@ fn dataplane_claims(request: DataplaneTokenRequest) -> Result<DataplaneClaims, A
         }
         validator.check_list(&field, values);
     }
+
+    validator.check_list("addresses", &addresses);
+    let mut networks = Vec::new();
+    for (index, text) in addresses.iter().enumerate().take(MAX_ITEMS) {
+        match higuma_tokens::parse_network(text) {
+            Ok(network) => networks.push(network),
+            Err(error) => {
+                validator.0.push(violation(&format!("addresses[{index}]"), &error.to_string()));
+            }
+        }
+    }
+
     let validity =
         validator.finish(if valid_for.is_empty() { DEFAULT_VALIDITY } else { &valid_for })?;
     Ok(DataplaneClaims {
@@ -158,6 +178,7 @@ fn dataplane_claims(request: DataplaneTokenRequest) -> Result<DataplaneClaims, A
         tags,
         strict_tags,
         strict_labels: strict_tags,
+        addresses: networks,
         kind,
         workload,
         validity,

@@ -256,6 +256,11 @@ impl Sidecar<'_> {
             Handler::Tcp { rbac, proxy, ecds }
         };
         self.plan.clusters.push(Shared::new(cluster));
+
+        // A permissive mesh keeps an application's earlier clients working, and must not let new ones in.
+        if self.proxy.automatic_port == Some(inbound.address.1) {
+            plan.is_permissive.get_or_insert(false);
+        }
         let is_permissive =
             plan.is_permissive.filter(|&open| open || self.mesh.has_completed_mtls());
         let accepts_plaintext =

@@ -6,8 +6,8 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use higuma_model::Account;
 use higuma_model::spec::BackendRef;
+use higuma_model::{Account, vip};
 use higuma_policy::kinds::{MESH_HTTP_ROUTE, MESH_TIMEOUT};
 use higuma_policy::plan::{HeaderUpdate, OutboundPlan, TAGS_HEADER, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::services::{ServicePort, ServiceRef};
@@ -28,8 +28,6 @@ use crate::names;
 use crate::proxy::{ListenerRevision, Problem};
 use crate::world::{MeshWorld, Service, ServiceFacts, VipClaim, lookup_key};
 
-/// Port of every VIP listener, regardless of the instances' ports.
-pub(super) const VIP_PORT: u16 = 80;
 /// The IPv6 documentation prefix (RFC 3849), for placeholder addresses.
 const PLACEHOLDERS: u128 = 0x2001_0db8 << 96;
 
@@ -211,6 +209,10 @@ impl Sidecar<'_> {
     /// Adds an outbound on each service VIP, for calls to `http://<service>.mesh/`. An explicit
     /// Dataplane outbound on the same address takes precedence.
     pub(super) fn add_vip_outbounds(&mut self) {
+        if self.proxy.redirects_vips {
+            self.add_vip_redirect_listener();
+        }
+
         let mesh = self.proxy.key.mesh();
         // A service without endpoints holds its name for a while, and may still have open connections.
         let owners = self.world.vips().filter_map(|(_, vip)| vip.services.get(mesh));
@@ -220,10 +222,10 @@ impl Sidecar<'_> {
             self.add_generated_hosts(service);
             for (name, claim) in self.world.vip_claims(mesh, service) {
                 match claim {
-                    VipClaim::Owned(ip) if self.bind((ip.into(), VIP_PORT)).is_ok() => {
+                    VipClaim::Owned(ip) if self.bind((ip.into(), vip::PORT)).is_ok() => {
                         let destination =
                             Destination { service: service.into(), tags: Tags::new() };
-                        self.add_outbound((ip.into(), VIP_PORT), &destination);
+                        self.add_outbound((ip.into(), vip::PORT), &destination);
                     }
                     VipClaim::Owned(_) => {}
                     VipClaim::TakenBy(owner) => self.report_taken(&name, &owner, service),
@@ -247,7 +249,7 @@ impl Sidecar<'_> {
     ) {
         for service in services {
             let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(service);
-            let address = (Ipv6Addr::from(PLACEHOLDERS + u128::from(hash)).into(), VIP_PORT);
+            let address = (Ipv6Addr::from(PLACEHOLDERS + u128::from(hash)).into(), vip::PORT);
             self.add_outbound(
                 address,
                 &Destination { service: service.clone(), tags: Tags::new() },

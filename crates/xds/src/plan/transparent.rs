@@ -9,12 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::spec::{Redirect, TransparentProxying};
-use higuma_model::{Account, Owner, QuotaScope};
+use higuma_model::{Account, Owner, QuotaScope, vip};
 use higuma_policy::plan::{ConnectionSettings, Limit, Passthrough};
 use higuma_policy::{ANY_SERVICE, Destination, NAMESPACE_LABEL, Tags};
 
 use super::costs::{GATEWAY_LISTENER_BYTES, LISTENER_BYTES};
-use super::outbound::VIP_PORT;
 use super::{
     Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HostnamePlan,
     InboundFallback, ListenerPlan, Refusal, Sidecar, Unmatched, UpstreamTls,
@@ -49,8 +48,26 @@ fn direct_cluster_name(services: &[&Service]) -> String {
 
 impl<'a> Sidecar<'a> {
     /// Returns whether connections to `address` arrive by redirection, so that Envoy must not bind it.
-    pub(super) fn is_virtual(&self, (ip, _): Address) -> bool {
-        self.dataplane.networking.transparent().is_some() && !ip.is_loopback()
+    pub(super) fn is_virtual(&self, (ip, port): Address) -> bool {
+        if self.dataplane.networking.transparent().is_some() {
+            return !ip.is_loopback();
+        }
+
+        let Some(bound_ports) = &self.bound_vip_ports else { return false };
+        vip::is_in_range(ip) && !bound_ports.contains(&port)
+    }
+
+    /// Adds the listener to which the agent of a proxy with `--bind-outbounds` redirects calls.
+    pub(super) fn add_vip_redirect_listener(&mut self) {
+        let address = (IpAddr::V4(*vip::REDIRECT.ip()), vip::REDIRECT.port());
+        if let Err(reason) = self.bind(address) {
+            self.report(format!("redirect address {}: {reason}", vip::REDIRECT));
+            return;
+        }
+
+        let handler = Handler::Redirected(Unmatched::new(Err(Refusal::NotReachable)));
+        let listener = ListenerPlan::new(self.proxy, Direction::Outbound, address, handler);
+        self.plan.listeners.push(self.world.cache().listeners.intern(&listener));
     }
 
     /// Adds the listeners to which the host of a transparent proxy redirects connections.
@@ -199,7 +216,7 @@ impl<'a> Sidecar<'a> {
         for (name, claim) in self.world.vip_claims(&self.mesh_name.clone(), service) {
             match claim {
                 VipClaim::Owned(ip) => {
-                    for port in ports.clone().copied().chain([VIP_PORT]) {
+                    for port in ports.clone().copied().chain([vip::PORT]) {
                         if self.bind((ip.into(), port)).is_ok() {
                             self.add_outbound((ip.into(), port), &destination);
                         }

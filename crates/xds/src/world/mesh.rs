@@ -186,9 +186,7 @@ impl MeshWorld {
 
     /// Returns whether all proxies use mTLS, so that an inbound can require it.
     pub(crate) fn has_completed_mtls(&self) -> bool {
-        let target = self.mtls_target();
-        self.mtls.sends_tls
-            && target.is_some_and(|it| it.sends_tls && it.takes_plain == self.mtls.takes_plain)
+        self.mtls.sends_tls && !self.mtls.is_switching
     }
 
     /// Returns a proxy's metrics configuration, if metrics are enabled.

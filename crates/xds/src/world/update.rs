@@ -376,14 +376,7 @@ impl World {
         let (key, silent, mut problems) = (&resource.key, resource.is_silent(), Vec::new());
         let mesh = Arc::<str>::from(key.mesh());
         for (index, inbound) in dataplane.networking.inbound.iter().enumerate() {
-            let inbound_ip = inbound.address.parse::<IpAddr>();
-            let text = match inbound_ip {
-                _ if !dataplane.networking.advertised_address.is_empty() => {
-                    &dataplane.networking.advertised_address
-                }
-                Ok(ip) if !ip.is_unspecified() => &inbound.address,
-                _ => &dataplane.networking.address,
-            };
+            let text = dataplane.networking.endpoint_of(inbound);
             let address = match self.resolve_address(text) {
                 Ok(resolved) => resolved[0],
                 Err(reason) => {

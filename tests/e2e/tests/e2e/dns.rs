@@ -7,6 +7,8 @@ use crate::support::ExecExt as _;
 const VIP_RANGE: &str = "240.0.0.0/4";
 const CURL_RESOLVE_FAILED: i32 = 6;
 const CURL_CONNECT_FAILED: i32 = 7;
+/// The exit codes of curl for a connection that is closed without a response.
+const CURL_CLOSED: [i32; 3] = [52, 55, 56];
 
 fn zone() -> Topology {
     Topology::new()
@@ -131,21 +133,46 @@ async fn bind_outbounds_cleans_up_and_explains_failures() -> Result<()> {
 
 /// Checks that VIPs connect only the workload to its proxy. A neighbor must not be able to call with its identity.
 async fn check_vips_are_private(lab: &Lab) -> Result<()> {
-    const CLOSED: [i32; 3] = [52, 55, 56];
-
     lab.set_resolv_conf("web", &format!("nameserver {}\n", lab.address("solo")?))?;
     let call = || curl(lab, "web", "web.mesh").args(["-o", "/dev/null", "-w", "%{remote_ip}"]).ok();
     let vip = eventually("the workload calls a name", call).await?.stdout;
 
     // A local server must not answer for the service on its own port.
     let _server = lab.network("web")?.endpoint(([0, 0, 0, 0], 6379)).listen()?;
-    curl(lab, "web", "web.mesh:6379").exits(CURL_CONNECT_FAILED).await?;
+    assert_closed(curl(lab, "web", "web.mesh:6379")).await?;
 
     let route = format!("route add {VIP_RANGE} via {}", lab.address("web")?);
     lab.network("solo")?.configure("ip -batch -", &route)?;
-    let output = curl(lab, "solo", &vip).run().await?;
-    ensure!(output.code.is_some_and(|code| CLOSED.contains(&code)), "{output}");
+    assert_closed(curl(lab, "solo", &vip)).await?;
+    curl(lab, "solo", &format!("{vip}:6379")).exits(CURL_CONNECT_FAILED).await?;
     Ok(())
+}
+
+async fn assert_closed(request: Exec) -> Result<()> {
+    let output = request.run().await?;
+    ensure!(output.code.is_some_and(|code| CURL_CLOSED.contains(&code)), "{output}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn port_of_a_service_stays_free_for_the_application() -> Result<()> {
+    require!(Namespaces, Binary("curl"), Binary("nft"));
+    let lab = Lab::namespaces(zone().workload("solo", Workload::new("db"))).await?;
+    lab.set_resolv_conf("web", &format!("nameserver {}\n", lab.address("solo")?))?;
+    let outbound = json!({
+        "type": "VirtualOutbound", "mesh": "default", "name": "ports",
+        "selectors": [{"match": {"kuma.io/service": "db"}}],
+        "conf": {"host": "{{.s}}.own.mesh", "port": "5432", "parameters": [{"name": "s", "tagKey": "kuma.io/service"}]},
+    });
+    lab.apply(&outbound.to_string()).await?;
+    assert_eq!(instance(&lab, "web", "db.own.mesh:5432").await?, "db");
+
+    let _application = lab.network("web")?.endpoint(([0, 0, 0, 0], 5432)).listen()?;
+    assert_eq!(instance(&lab, "web", "db.own.mesh:5432").await?, "db");
+
+    lab.restart("web-dp").await?;
+    assert_eq!(instance(&lab, "web", "db.own.mesh:5432").await?, "db");
+    lab.finish()
 }
 
 #[tokio::test]

@@ -1029,7 +1029,10 @@ async fn ingress_buffers_little_for_a_server_that_does_not_read() -> Result<()> 
 
     let mut client = lab.endpoint("web", "ingress-east", port::INGRESS)?.connect().await?;
     client.write_all(&client_hello("silent{mesh=default}")?).await?;
-    let _server = listener.accept().await?;
+    let _server = tokio::select! {
+        server = listener.accept() => server?,
+        read = client.read_u8() => bail!("the ingress did not forward the connection: {read:?}"),
+    };
 
     let buffered = eventually("the kernel's buffers are full", || async {
         while client.try_write(&vec![0; 1 << 16]).is_ok() {}
@@ -1173,13 +1176,14 @@ async fn sidecar_accepts_no_more_connections_than_its_flag_allows() -> Result<()
     lab.finish()
 }
 
-/// Returns a ClientHello with an SNI that a TLS library would reject.
+/// Returns a proxy's ClientHello, with an SNI that a TLS library would reject.
 fn client_hello(sni: &str) -> Result<Vec<u8>> {
     let provider = Arc::new(higuma_testkit::crypto_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?;
-    let config =
+    let mut config =
         builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
+    config.alpn_protocols = vec![b"kuma".to_vec()];
 
     let placeholder = "x".repeat(sni.len());
     let mut client =
@@ -1235,8 +1239,12 @@ async fn mesh_cannot_take_all_connections_of_the_ingress() -> Result<()> {
     lab.signal("ingress-east", Signal::STOP)?;
     let mut connections = Vec::new();
     for tag in ["a", "b", "c", "d"].repeat(35) {
-        connections.push(connect(&format!("silent{{{tag}=x,mesh=other}}")).await?);
-        connections.push(listener.accept().await?.0);
+        let mut client = connect(&format!("silent{{{tag}=x,mesh=other}}")).await?;
+        let (server, _) = tokio::select! {
+            server = listener.accept() => server?,
+            read = client.read_u8() => bail!("the ingress did not forward the connection: {read:?}"),
+        };
+        connections.extend([client, server]);
     }
     lab.signal("ingress-east", Signal::CONT)?;
 

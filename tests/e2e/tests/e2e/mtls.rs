@@ -83,6 +83,41 @@ async fn enabling_mtls_sends_no_plaintext_to_another_zone() -> Result<()> {
     lab.finish()
 }
 
+/// An application on loopback had no clients on other hosts, and a port that its agent picks must not let any in.
+#[tokio::test]
+async fn automatic_inbound_port_requires_mtls_in_a_permissive_mesh() -> Result<()> {
+    require!(Namespaces);
+    let flags = Settings::new()
+        .without("--dataplane-file")
+        .flag("--service", "api")
+        .flag("--name", "api")
+        .flag("--port", port::APP);
+    let topology = Topology::new()
+        .zone("east", 1)
+        .workload("east", Workload::new("web").upstream("api"))
+        .workload("east", Workload::new("api"))
+        .configure("api-dp", flags)
+        .manifests(&[&OFF.manifest(), ALLOW_ALL]);
+    let lab = Lab::namespaces(topology).await?;
+    wait_for_routes(&lab, &[("web", "api")]).await?;
+
+    let dataplane = lab.cli("get dataplane api").json().await?;
+    let port = serde_json::from_value(dataplane["networking"]["inbound"][0]["port"].clone())?;
+    let inbound = lab.endpoint("web", "api", port)?;
+    inbound.get("/").await?.ok()?;
+
+    let apply = |manifest: &str| lab.cli("apply --yes -f - --wait --timeout 100s").stdin(manifest);
+    let load = Load::start_connections_at("web", &lab.upstream("web", "api")?);
+    apply(&PERMISSIVE.manifest()).ok().await?;
+    ensure!(inbound.get("/").await.is_err(), "a client without a certificate gets in");
+
+    apply(&OFF.manifest()).args(["--disable-mtls"]).ok().await?;
+    load.wait_for("web", "api", 10).await?;
+    load.finish().await?;
+    inbound.get("/").await?.ok()?;
+    lab.finish()
+}
+
 /// The mTLS settings of mesh `default`.
 #[derive(Debug, Clone, Copy)]
 struct Mtls {

@@ -114,10 +114,11 @@ async fn probe(request: Exec) -> Result<u16> {
 /// Checks that a valid SNI leads only as far as the sidecar, which requires a client certificate.
 async fn check_ingress_passthrough(lab: &Lab) -> Result<()> {
     let ingress = format!("{}:{}", lab.address("ingress")?, port::INGRESS);
-    let args = ["s_client", "-quiet", "-connect", &ingress, "-servername", "api{mesh=shop}"];
+    let command = format!("s_client -quiet -connect {ingress} -servername api{{mesh=shop}}");
+    let args = || command.split(' ').chain(["-alpn", "kuma"]);
     let output = eventually("the sidecar presents its certificate", || async {
         let request = "GET / HTTP/1.1\r\nHost: api\r\nConnection: close\r\n\r\n";
-        let output = lab.exec("outsider", "openssl").args(args).stdin(request).run().await?;
+        let output = lab.exec("outsider", "openssl").args(args()).stdin(request).run().await?;
         ensure!(output.stderr.contains("depth=0"), "{output}");
         Ok(output)
     })

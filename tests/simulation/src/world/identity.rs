@@ -97,6 +97,7 @@ pub(crate) fn token(mesh: &str, service: &str) -> anyhow::Result<String> {
         tags: [(SERVICE_TAG.to_owned(), vec![service.to_owned()])].into(),
         strict_tags: false,
         strict_labels: false,
+        addresses: Vec::new(),
         kind: String::new(),
         workload: String::new(),
         validity: Validity { exp: i32::MAX.into(), nbf: 0, iat: 0, jti: service.to_owned() },
