@@ -60,8 +60,10 @@ pub use pre_stop::pre_stop;
 pub use service::ServiceArgs;
 pub use template::{VariableError, Variables};
 
+use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard};
 
+use higuma_api::rejection::NOT_COVERED;
 use higuma_model::Kind;
 use higuma_model::spec::IpFamilyMode;
 pub use redirect::ipv6::Families;
@@ -73,6 +75,21 @@ pub use redirect::ipv6::Families;
 /// proxy, or Envoy exits unexpectedly.
 pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
     pre_stop::undo()?;
+    let Err(error) = run_sidecar(args.clone()).await else { return Ok(()) };
+
+    // A generated name is predictable, so another service's proxy can take it while this one restarts.
+    let rejection = error.downcast_ref::<bootstrap::Rejection>();
+    let is_name_taken = rejection.is_some_and(|it| it.message.contains(NOT_COVERED));
+    if !is_name_taken || !args.service.generates_name() {
+        return Err(error);
+    }
+
+    tracing::warn!("retrying with a random suffix in the proxy's name, because {error}");
+    args.service.add_name_suffix(getrandom::u32()?);
+    run_sidecar(args).await
+}
+
+async fn run_sidecar(mut args: RunArgs) -> anyhow::Result<()> {
     args.proxy.certificate = match (args.tls_cert, args.tls_key, &args.dataplane_token_file) {
         (None, None, _) => None,
         (Some(certificate), Some(key), None) => Some(ClientCertificate { certificate, key }),
@@ -98,6 +115,7 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
             "a transparent proxy needs no --bind-outbounds: omit it"
         );
         check_service_addresses(&document)?;
+        check_outbound_addresses(&document)?;
         // A pod gets its rules later.
         if reserved_port.is_none() && !args.kubelet.is_in_pod() {
             redirect::check(settings, args.dns_port).await?;
@@ -127,7 +145,7 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
 fn exposed_port(document: &ProxyDocument, port: u16) -> Option<u16> {
     let inbounds = document.dataplane()?.networking.inbound;
     let inbound = inbounds.iter().find(|inbound| inbound.port == port)?;
-    let address: std::net::IpAddr = inbound.address.parse().ok()?;
+    let address: IpAddr = inbound.address.parse().ok()?;
     (!address.is_loopback()).then_some(port)
 }
 
@@ -135,7 +153,7 @@ fn exposed_port(document: &ProxyDocument, port: u16) -> Option<u16> {
 fn check_service_addresses(document: &ProxyDocument) -> anyhow::Result<()> {
     let Some(dataplane) = document.dataplane() else { return Ok(()) };
     for inbound in &dataplane.networking.inbound {
-        let Ok(address) = inbound.service_address.parse::<std::net::IpAddr>() else { continue };
+        let Ok(address) = inbound.service_address.parse::<IpAddr>() else { continue };
         anyhow::ensure!(
             !address.is_unspecified(),
             "serviceAddress (or --service-address) {address} would make all callers appear as \
@@ -146,6 +164,30 @@ fn check_service_addresses(document: &ProxyDocument) -> anyhow::Result<()> {
         anyhow::ensure!(
             address == canonical,
             "serviceAddress (or --service-address) {address} is an IPv4-mapped address: use {canonical}"
+        );
+    }
+    Ok(())
+}
+
+/// Rejects the outbounds that a transparent proxy could not serve. It listens only on loopback addresses, and the
+/// host's calls to itself are not redirected.
+fn check_outbound_addresses(document: &ProxyDocument) -> anyhow::Result<()> {
+    const REMEDY: &str =
+        "use 127.0.0.1, or remove the outbound and call the service by its mesh name";
+
+    let Some(dataplane) = document.dataplane() else { return Ok(()) };
+    for (index, outbound) in dataplane.networking.outbound.iter().enumerate() {
+        let Ok(address) = outbound.bind_address().parse::<IpAddr>() else { continue };
+        anyhow::ensure!(
+            !address.is_unspecified(),
+            "networking.outbound[{index}].address: in a transparent proxy, {address} would take the \
+             calls to port {} of all other hosts: {REMEDY}",
+            outbound.port
+        );
+        anyhow::ensure!(
+            address.is_loopback() || !health::is_own_address(address),
+            "networking.outbound[{index}].address: a transparent proxy cannot listen on {address}, \
+             so this host's calls would be refused: {REMEDY}"
         );
     }
     Ok(())

@@ -373,6 +373,7 @@ impl Proxy {
             .as_ref()
             .map(|upstreams| upstreams.run(envoy.id(), envoy.admin().clone()));
         let mut limiter = std::pin::pin!(OptionFuture::from(limiter).fuse());
+        let vip_rules = self.sidecar.outbounds.as_ref().map(BoundOutbounds::maintain);
         tokio::select! {
             exit = envoy.exited() => {
                 self.metrics.up.set(0);
@@ -388,6 +389,7 @@ impl Proxy {
             never = self.monitor_redirection(), if self.sidecar.dns_port.is_some() => {
                 match never {}
             }
+            Some(never) = OptionFuture::from(vip_rules) => match never {},
             error = health::wait_for_failure(&mut health_checks) => return Err(error),
             () = self.stop.cancelled() => {}
         }

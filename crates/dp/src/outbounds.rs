@@ -2,19 +2,22 @@
 //! need no change on the host (ADR 0016). The control plane configures Envoy's listeners.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::time::Duration;
 
 use higuma_model::vip::{PORT, RANGE as VIP_RANGE};
 use rustix::io::Errno;
 
 use crate::ProxyDocument;
 use crate::ports::Listener;
-use crate::redirect::{Stage, install_vip_rules, remove_vip_rules};
+use crate::redirect::{Stage, has_vip_rules, install_vip_rules, remove_vip_rules};
 use crate::routes::{Change, Route};
 
 /// Never allocated to a name, because its last octet is 0.
 const RESERVED_VIP: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 0);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A guard that routes the VIP range to this host. The last one in a network namespace removes the routes when it is
 /// dropped, so that a replacement keeps those of its predecessor.
@@ -24,6 +27,8 @@ pub struct BoundOutbounds {
     announcement: Option<UdpSocket>,
     /// The ports of VIPs that are not redirected.
     bound_ports: BTreeSet<u16>,
+    /// Whether the host has accepted the nftables rules.
+    has_rules: bool,
 }
 
 /// A failure to set up `--bind-outbounds`.
@@ -70,11 +75,14 @@ impl BoundOutbounds {
 
         let networking = document.dataplane().unwrap_or_default().networking;
         let bound_ports = networking.bound_vip_ports();
-        let bound = Self { announcement: announcement.ok(), bound_ports };
-        if let Err(error) = install_vip_rules(&bound.bound_ports) {
+        let installed = install_vip_rules(&bound_ports);
+        let has_rules = installed.is_ok();
+        let bound = Self { announcement: announcement.ok(), bound_ports, has_rules };
+        if let Err(error) = installed {
             tracing::warn!(
                 "mesh names work only on port {PORT}, and a server that listens on 0.0.0.0 here will \
-                 get the calls to its port of any of them: provide nftables ({error})"
+                 get the calls to its port of any of them: provide nftables, and make \
+                 CAP_NET_ADMIN an ambient capability, so that `nft` inherits it ({error})"
             );
         }
 
@@ -90,11 +98,38 @@ impl BoundOutbounds {
 }
 
 impl BoundOutbounds {
+    /// Restores the rules whenever they are missing, as after a firewall's reload.
+    pub(crate) async fn maintain(&self) -> Infallible {
+        if !self.has_rules {
+            std::future::pending::<()>().await;
+        }
+
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let ports = self.bound_ports.clone();
+            // A panic has been reported by then, and the next check repeats the work.
+            drop(tokio::task::spawn_blocking(move || restore_rules(&ports)).await);
+        }
+    }
+
     /// Returns a placeholder for all VIP listeners, to detect a second proxy in the network
     /// namespace.
     pub(crate) fn listener(&self) -> Listener {
         let address = SocketAddr::from((RESERVED_VIP, PORT));
         Listener { address, field: "--bind-outbounds".to_owned() }
+    }
+}
+
+fn restore_rules(bound_ports: &BTreeSet<u16>) {
+    if has_vip_rules() {
+        return;
+    }
+
+    match install_vip_rules(bound_ports) {
+        Ok(()) => {
+            tracing::warn!("restored the nftables rules of --bind-outbounds, which were missing")
+        }
+        Err(error) => tracing::error!("failed to restore the rules of --bind-outbounds: {error}"),
     }
 }
 

@@ -555,7 +555,23 @@ pub(crate) async fn warn_if_redirected(listeners: &[Listener]) {
 /// # Errors
 /// Fails if `nft` is missing, or the kernel refuses the rules.
 pub(crate) fn install_vip_rules(bound_ports: &BTreeSet<u16>) -> Result<()> {
-    host::nft(&["-f", "-"], &rules::bound_outbounds_script(bound_ports)).map(drop)
+    host::nft(&["-f", "-"], &rules::bound_outbounds_script(bound_ports))?;
+
+    // The host's timeouts exist only once something tracks connections, and not every kernel lets a rule set others.
+    let script = rules::bound_outbounds_timeout_script(&host::tracking_timeouts());
+    if let Err(error) = host::nft(&["-f", "-"], &script) {
+        tracing::warn!(
+            "half-closed calls to mesh names can hang after a quiet minute, except on port 80: raise \
+             net.netfilter.nf_conntrack_tcp_timeout_close_wait ({error})"
+        );
+    }
+    Ok(())
+}
+
+/// Returns whether the rules of [`install_vip_rules`] are in place.
+pub(crate) fn has_vip_rules() -> bool {
+    let chain = host::nft(&["list", "chain", "ip", "higuma_outbounds", "output"], "");
+    chain.is_ok_and(|rules| rules.contains("dnat"))
 }
 
 /// Undoes [`install_vip_rules`], if that has succeeded.

@@ -183,6 +183,7 @@ pub(super) fn bound_outbounds_script(bound_ports: &BTreeSet<u16>) -> String {
         "{DELETE_BOUND_OUTBOUNDS}table ip higuma_outbounds {{
   chain output {{
     type nat hook output priority -110;
+    {NOT_SYN}
     ip daddr {VIPS} tcp dport != {{ {ports} }} dnat to {listener}
   }}
   chain input {{
@@ -194,6 +195,31 @@ pub(super) fn bound_outbounds_script(bound_ports: &BTreeSet<u16>) -> String {
 }}
 "
     )
+}
+
+/// Returns an addition to [`bound_outbounds_script`] that gives the redirected calls the `timeouts`.
+pub(super) fn bound_outbounds_timeout_script(timeouts: &[TrackingTimeout]) -> String {
+    let policy = timeout_policy("close: 10", timeouts);
+    format!(
+        "table ip higuma_outbounds {{
+  ct timeout usual {{ protocol tcp; l3proto ip; policy = {{ {policy} }}; }}
+  chain timeouts {{
+    type filter hook output priority -97;
+    {NOT_SYN}
+    ip daddr {VIPS} meta l4proto tcp ct status dnat ct timeout set \"usual\"
+  }}
+}}
+"
+    )
+}
+
+/// Returns the entries of a `ct timeout` policy: `first`, followed by the `timeouts`.
+fn timeout_policy(first: &str, timeouts: &[TrackingTimeout]) -> String {
+    let mut policy = first.to_owned();
+    for TrackingTimeout { state, seconds } in timeouts {
+        policy += &format!(", {state}: {seconds}");
+    }
+    policy
 }
 
 /// Returns a script that captures the queries to `server` before the agent has announced it.
@@ -361,16 +387,12 @@ impl Rules {
     /// otherwise replace with its own defaults. Outbound ones are soon forgotten if they are reset or unanswered. A SYN that the
     /// [guard](Self::outbound_guard_chain) drops then passes when it is repeated.
     fn timeout_script(&self, timeouts: &[TrackingTimeout]) -> String {
-        let mut common = String::new();
-        for TrackingTimeout { state, seconds } in timeouts {
-            common += &format!(", {state}: {seconds}");
-        }
-
         let mut script = String::new();
         for (name, own) in [("short", "close: 1, syn_sent: 2"), ("usual", "close: 10")] {
             let object = format!("ct timeout inet higuma {name}");
+            let policy = timeout_policy(own, timeouts);
             let add = format!(
-                "add {object} {{ protocol tcp; l3proto inet; policy = {{ {own}{common} }}; }}\n"
+                "add {object} {{ protocol tcp; l3proto inet; policy = {{ {policy} }}; }}\n"
             );
             // Adding an object that exists does not change it.
             script += &format!("{add}delete {object}\n{add}");

@@ -169,9 +169,11 @@ impl DataplaneSelector {
 impl Port {
     /// Returns whether this port's traffic goes to `inbound`.
     pub fn targets(&self, inbound: &Inbound<'_>) -> bool {
+        // An agent that picks an inbound's port names it after the application's.
+        let has_number = |number: u16| inbound.port == number || inbound.name.parse() == Ok(number);
         match &self.target_port {
-            None => inbound.port == self.port,
-            Some(TargetPort::Number(number)) => inbound.port == *number,
+            None => has_number(self.port),
+            Some(TargetPort::Number(number)) => has_number(*number),
             Some(TargetPort::Name(name)) => inbound.matches_section(name),
         }
     }

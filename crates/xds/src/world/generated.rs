@@ -81,6 +81,7 @@ impl MeshWorld {
     }
 
     /// Returns the MeshService for the local instances of a service, with a port per inbound port.
+    /// An inbound that is named after its application's port counts as that one.
     fn generate(&self, service: &str) -> Option<MeshService> {
         if self.services_mode() == MeshServicesMode::Disabled || !is_mesh_service_name(service) {
             return None;
@@ -88,7 +89,10 @@ impl MeshWorld {
         let mut found = BTreeMap::<u16, (&str, Protocol)>::new();
         for (key, index) in self.members.get(service)?.instances.keys() {
             let inbound = self.dataplanes.get(key)?.networking.inbound.get(*index)?;
-            let (name, protocol) = found.entry(inbound.port).or_insert(("", Protocol::Tcp));
+            let is_named_after_application = inbound.name.parse() == Ok(inbound.application_port());
+            let port =
+                if is_named_after_application { inbound.application_port() } else { inbound.port };
+            let (name, protocol) = found.entry(port).or_insert(("", Protocol::Tcp));
             // Clients fall back to the protocol that the ready instances have in common.
             (*name, *protocol) = ((*name).max(&inbound.name), inbound.protocol().max(*protocol));
         }

@@ -285,6 +285,24 @@ async fn proxy_authenticates_with_certificate() -> Result<()> {
 }
 
 #[tokio::test]
+async fn credentials_restrict_the_address_of_a_proxy() -> Result<()> {
+    const ERROR: &str = "restricts the proxy's addresses";
+
+    let lab = Lab::loopback(topology()).await?;
+    let own = issue_token(&lab, "--address fd00::1,10.9.8.0/24").await?;
+    eventually("the token is accepted", || bootstrap(&lab, Some(&own), None, 200)).await?;
+    let other = issue_token(&lab, "--address 10.9.8.6").await?;
+    assert_contains(&bootstrap(&lab, Some(&other), None, 401).await?, ERROR);
+
+    let generate = "generate dataplane-tls --out pki --mesh shop --name web-1";
+    lab.cli(&format!("{generate} --address 10.9.8.7")).ok().await?;
+    bootstrap(&lab, None, Some("web-1.shop"), 200).await?;
+    lab.cli(&format!("{generate} --address 10.9.8.6 --renew")).ok().await?;
+    assert_contains(&bootstrap(&lab, None, Some("web-1.shop"), 401).await?, ERROR);
+    lab.finish()
+}
+
+#[tokio::test]
 async fn proxy_cannot_be_impersonated_after_zone_restart() -> Result<()> {
     let lab = Lab::loopback(topology()).await?;
     let own = issue_token(&lab, "--name web-1").await?;

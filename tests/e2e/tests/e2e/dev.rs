@@ -259,6 +259,36 @@ async fn service_flags_join_production_zone() -> Result<()> {
 }
 
 #[tokio::test]
+async fn proxy_starts_although_another_service_has_its_generated_name() -> Result<()> {
+    require!(Namespaces);
+    let flags = Settings::new()
+        .without("--dataplane-file")
+        .flag("--service", "api")
+        .flag("--port", port::APP)
+        .flag("--dataplane-token-file", "api.token");
+    let topology = Topology::new()
+        .zone("east", 1)
+        .workload("east", Workload::new("web").upstream("api"))
+        .workload("east", Workload::new("api"))
+        .spare()
+        .configure("api-dp", flags);
+    let lab = Lab::namespaces(topology).await?;
+    let generate = "generate dataplane-token --tag kuma.io/service=api --valid-for 1h";
+    lab.write("api.token", lab.cli(generate).ok().await?.stdout.trim())?;
+
+    let name = format!("api-{}-{}", lab.address("api")?, port::APP).replace('.', "-");
+    let squatter = json!({"type": "Dataplane", "mesh": "default", "name": name, "networking": {
+        "address": "192.0.2.1",
+        "inbound": [{"port": 8000, "tags": {"kuma.io/service": "other"}}],
+    }});
+    lab.apply(&squatter.to_string()).await?;
+
+    lab.start("api").await?;
+    wait_for_routes(&lab, &[("web", "api")]).await?;
+    lab.finish()
+}
+
+#[tokio::test]
 async fn rejects_invalid_service_flags() -> Result<()> {
     let user = User::new()?;
     for (flags, code, message) in [

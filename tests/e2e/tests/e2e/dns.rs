@@ -1,6 +1,10 @@
 //! `.mesh` names on port 80, with the zone's DNS server and `higuma dp run --bind-outbounds`.
 
+use std::time::Duration;
+
 use higuma_e2e::*;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::timeout;
 
 use crate::support::ExecExt as _;
 
@@ -9,6 +13,11 @@ const CURL_RESOLVE_FAILED: i32 = 6;
 const CURL_CONNECT_FAILED: i32 = 7;
 /// The exit codes of curl for a connection that is closed without a response.
 const CURL_CLOSED: [i32; 3] = [52, 55, 56];
+const DB_HOST_NAME: &str = "
+type: VirtualOutbound
+name: ports
+selectors: [{match: {kuma.io/service: db}}]
+conf: {host: '{{.s}}.own.mesh', port: '5432', parameters: [{name: s, tagKey: kuma.io/service}]}";
 
 fn zone() -> Topology {
     Topology::new()
@@ -159,12 +168,7 @@ async fn port_of_a_service_stays_free_for_the_application() -> Result<()> {
     require!(Namespaces, Binary("curl"), Binary("nft"));
     let lab = Lab::namespaces(zone().workload("solo", Workload::new("db"))).await?;
     lab.set_resolv_conf("web", &format!("nameserver {}\n", lab.address("solo")?))?;
-    let outbound = json!({
-        "type": "VirtualOutbound", "mesh": "default", "name": "ports",
-        "selectors": [{"match": {"kuma.io/service": "db"}}],
-        "conf": {"host": "{{.s}}.own.mesh", "port": "5432", "parameters": [{"name": "s", "tagKey": "kuma.io/service"}]},
-    });
-    lab.apply(&outbound.to_string()).await?;
+    lab.apply(DB_HOST_NAME).await?;
     assert_eq!(instance(&lab, "web", "db.own.mesh:5432").await?, "db");
 
     let _application = lab.network("web")?.endpoint(([0, 0, 0, 0], 5432)).listen()?;
@@ -172,6 +176,76 @@ async fn port_of_a_service_stays_free_for_the_application() -> Result<()> {
 
     lab.restart("web-dp").await?;
     assert_eq!(instance(&lab, "web", "db.own.mesh:5432").await?, "db");
+
+    lab.exec("web", "nft").args(["flush", "ruleset"]).ok().await?;
+    lab.wait_for_log("web-dp", "restored the nftables rules").await?;
+    assert_eq!(instance(&lab, "web", "db.own.mesh:5432").await?, "db");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn half_closed_call_outlasts_the_hosts_tracking_timeout() -> Result<()> {
+    const SHORTEN_TIMEOUT: &str =
+        "echo 1 >/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait";
+    const DELAY: Duration = Duration::from_secs(3);
+
+    require!(Namespaces, Binary("nft"));
+    let db = Workload::new("db").tag("kuma.io/protocol", "tcp").without_app();
+    let lab = Lab::namespaces(zone().workload("solo", db)).await?;
+    let listener = lab.local("db", port::APP)?.listen()?;
+    lab.apply(DB_HOST_NAME).await?;
+    lab.exec("web", "sh").args(["-c", SHORTEN_TIMEOUT]).ok().await?;
+
+    let name_server = lab.endpoint("web", "solo", 53)?;
+    for (name, port) in [("db.mesh", 80), ("db.own.mesh", 5432)] {
+        let (mut client, mut server) = eventually("the call arrives", || async {
+            let response = dns_query(&name_server, name, "A").await?;
+            let vip = *response.addresses.first().context("no address")?;
+            let mut client = lab.network("web")?.endpoint((vip, port)).connect().await?;
+            client.write_u8(1).await?;
+
+            // The agent's health check sends nothing.
+            let (mut server, _) = timeout(DELAY, listener.accept()).await??;
+            server.read_u8().await?;
+            Ok((client, server))
+        })
+        .await?;
+
+        client.shutdown().await?;
+        ensure!(timeout(DELAY, client.read_u8()).await.is_err(), "{name}: the connection closed");
+        server.write_u8(2).await?;
+        assert_eq!(timeout(HANG_TIMEOUT, client.read_u8()).await??, 2, "{name}");
+    }
+    lab.finish()
+}
+
+#[tokio::test]
+async fn instances_with_automatic_ports_share_one_port_of_their_mesh_service() -> Result<()> {
+    require!(Namespaces, Binary("curl"), Binary("nft"));
+    let mut topology =
+        zone().manifests(&["{type: Mesh, name: default, meshServices: {mode: Everywhere}}"]);
+    for name in ["api-1", "api-2"] {
+        let flags = Settings::new()
+            .without("--dataplane-file")
+            .flag("--service", "api")
+            .flag("--name", name)
+            .flag("--port", port::APP);
+        topology = topology
+            .workload("solo", Workload::new(name).service("api"))
+            .configure(&format!("{name}-dp"), flags);
+    }
+    let lab = Lab::namespaces(topology).await?;
+    lab.set_resolv_conf("web", &format!("nameserver {}\n", lab.address("solo")?))?;
+
+    let host = format!("api.svc.mesh.local:{}", port::APP);
+    for expected in ["api-1", "api-2"] {
+        eventually(&format!("{expected} answers"), || async {
+            let response: Value = curl(&lab, "web", &host).ok().await?.stdout.parse()?;
+            ensure!(response["instance"] == expected, "{response}");
+            Ok(())
+        })
+        .await?;
+    }
     lab.finish()
 }
 

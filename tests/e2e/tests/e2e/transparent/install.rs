@@ -314,7 +314,29 @@ async fn proxy_refuses_addresses_that_do_not_suit_its_application() -> Result<()
         let command = as_proxy.args(dp.split(' ')).args(["--service-address", address]);
         command.fails(1, error).await?;
     }
+
+    check_outbound_addresses(&lab).await?;
     lab.finish()
+}
+
+/// Checks that a transparent proxy rejects the outbounds that only worked without redirection.
+async fn check_outbound_addresses(lab: &Lab) -> Result<()> {
+    for (address, error) in [
+        ("0.0.0.0", "port 6379 of all other hosts"),
+        ("::", "port 6379 of all other hosts"),
+        ("fd00::2", "cannot listen on fd00::2"),
+    ] {
+        let dataplane = json!({"type": "Dataplane", "mesh": "default", "name": "web", "networking": {
+            "address": "fd00::2",
+            "gateway": {"tags": {"kuma.io/service": "web"}},
+            "outbound": [{"address": address, "port": 6379, "tags": {"kuma.io/service": "cache"}}],
+            "transparentProxying": {"redirectPortInbound": 15006, "redirectPortOutbound": 15001},
+        }});
+        lab.write("web.json", &dataplane.to_string())?;
+        let run = "dp run --dataplane-file web.json --cp [fd00::1]:5678";
+        lab.cli_on("vm", run).fails(1, error).await?;
+    }
+    Ok(())
 }
 
 /// Connects from a fixed port, and forgets the connection as in a power failure.
