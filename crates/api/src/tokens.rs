@@ -21,7 +21,8 @@ schemas! {
         pub tags: Option<BTreeMap<String, Vec<String>>>,
         /// Whether the proxy may have no other tags. Not in Kuma.
         pub strict_tags: bool,
-        /// The IP addresses and CIDR ranges that the proxy may advertise, or none for any. Not in Kuma.
+        /// The IP addresses and CIDR ranges that the proxy may advertise, or none for any. Of a range, it may
+        /// advertise only the address that it connects from. Not in Kuma.
         pub addresses: Vec<String>,
         #[serde(rename = "type")]
         pub kind: String,

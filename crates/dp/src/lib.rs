@@ -63,7 +63,6 @@ pub use template::{VariableError, Variables};
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard};
 
-use higuma_api::rejection::NOT_COVERED;
 use higuma_model::Kind;
 use higuma_model::spec::IpFamilyMode;
 pub use redirect::ipv6::Families;
@@ -75,21 +74,6 @@ pub use redirect::ipv6::Families;
 /// proxy, or Envoy exits unexpectedly.
 pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
     pre_stop::undo()?;
-    let Err(error) = run_sidecar(args.clone()).await else { return Ok(()) };
-
-    // A generated name is predictable, so another service's proxy can take it while this one restarts.
-    let rejection = error.downcast_ref::<bootstrap::Rejection>();
-    let is_name_taken = rejection.is_some_and(|it| it.message.contains(NOT_COVERED));
-    if !is_name_taken || !args.service.generates_name() {
-        return Err(error);
-    }
-
-    tracing::warn!("retrying with a random suffix in the proxy's name, because {error}");
-    args.service.add_name_suffix(getrandom::u32()?);
-    run_sidecar(args).await
-}
-
-async fn run_sidecar(mut args: RunArgs) -> anyhow::Result<()> {
     args.proxy.certificate = match (args.tls_cert, args.tls_key, &args.dataplane_token_file) {
         (None, None, _) => None,
         (Some(certificate), Some(key), None) => Some(ClientCertificate { certificate, key }),
@@ -178,6 +162,7 @@ fn check_outbound_addresses(document: &ProxyDocument) -> anyhow::Result<()> {
     let Some(dataplane) = document.dataplane() else { return Ok(()) };
     for (index, outbound) in dataplane.networking.outbound.iter().enumerate() {
         let Ok(address) = outbound.bind_address().parse::<IpAddr>() else { continue };
+        let address = address.to_canonical();
         anyhow::ensure!(
             !address.is_unspecified(),
             "networking.outbound[{index}].address: in a transparent proxy, {address} would take the \

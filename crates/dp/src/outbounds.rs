@@ -17,7 +17,7 @@ use crate::routes::{Change, Route};
 
 /// Never allocated to a name, because its last octet is 0.
 const RESERVED_VIP: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 0);
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A guard that routes the VIP range to this host. The last one in a network namespace removes the routes when it is
 /// dropped, so that a replacement keeps those of its predecessor.
@@ -66,16 +66,13 @@ impl BoundOutbounds {
     /// Fails if a capability is missing or the port is unavailable. The routes are not leaked.
     pub fn bind(document: &ProxyDocument) -> Result<Self, BindError> {
         let announcement = Stage::BindingOutbounds.announce();
-        match Route::LOCAL_VIPS.change(Change::Add) {
-            Ok(()) | Err(Errno::EXIST) => {}
-            Err(Errno::PERM | Errno::ACCESS) => return Err(BindError::NotPermitted),
-            Err(Errno::NETDOWN) => return Err(BindError::LoopbackDown),
-            Err(error) => return Err(BindError::Route(error)),
-        }
 
+        // With routes but no rules, a server on all addresses would accept the calls to its port.
         let networking = document.dataplane().unwrap_or_default().networking;
         let bound_ports = networking.bound_vip_ports();
         let installed = install_vip_rules(&bound_ports);
+        add_routes().inspect_err(|_| remove_vip_rules())?;
+
         let has_rules = installed.is_ok();
         let bound = Self { announcement: announcement.ok(), bound_ports, has_rules };
         if let Err(error) = installed {
@@ -120,6 +117,15 @@ impl BoundOutbounds {
     }
 }
 
+fn add_routes() -> Result<(), BindError> {
+    match Route::LOCAL_VIPS.change(Change::Add) {
+        Ok(()) | Err(Errno::EXIST) => Ok(()),
+        Err(Errno::PERM | Errno::ACCESS) => Err(BindError::NotPermitted),
+        Err(Errno::NETDOWN) => Err(BindError::LoopbackDown),
+        Err(error) => Err(BindError::Route(error)),
+    }
+}
+
 fn restore_rules(bound_ports: &BTreeSet<u16>) {
     if has_vip_rules() {
         return;
@@ -140,16 +146,16 @@ impl Drop for BoundOutbounds {
             return;
         }
 
-        remove_vip_rules();
         if let Err(error) = Route::LOCAL_VIPS.change(Change::Remove) {
             let (range, length) = VIP_RANGE;
             tracing::warn!(%error, "failed to remove the local routes for {range}/{length}");
         }
+        remove_vip_rules();
 
         // An agent that has started meanwhile may have found them in place.
         if Stage::BindingOutbounds.may_be_announced() {
-            Route::LOCAL_VIPS.change(Change::Add).ok();
             install_vip_rules(&self.bound_ports).ok();
+            add_routes().ok();
         }
     }
 }

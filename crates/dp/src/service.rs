@@ -85,12 +85,9 @@ pub struct ServiceArgs {
     /// Name of the Dataplane
     ///
     /// Defaults to SERVICE-ADDRESS-PORT, such as api-10-1-0-3-8080. A loopback address is omitted,
-    /// and a client-only service uses its lowest upstream port. That name gets a random suffix if
-    /// it belongs to a proxy that this one's credential does not cover.
+    /// and a client-only service uses its lowest upstream port.
     #[arg(long, env = "HIGUMA_DP_NAME", hide_short_help = true)]
     name: Option<String>,
-    #[arg(skip)]
-    name_suffix: String,
     /// Address of this host that other proxies connect to
     ///
     /// Defaults to the source address of the route to the control plane. Set it to restart from
@@ -214,15 +211,6 @@ impl ServiceArgs {
         own.chain(self.upstream.iter().map(|(_, port)| *port)).collect()
     }
 
-    /// Returns whether the proxy is described by these flags, and its name is derived from them.
-    pub(crate) fn generates_name(&self) -> bool {
-        self.service.is_some() && self.name.is_none()
-    }
-
-    pub(crate) fn add_name_suffix(&mut self, suffix: u32) {
-        self.name_suffix = format!("{suffix:08x}");
-    }
-
     fn name(&self, address: IpAddr) -> String {
         if let Some(name) = &self.name {
             return name.clone();
@@ -232,7 +220,7 @@ impl ServiceArgs {
         let host = if address.is_loopback() { String::new() } else { address.to_string() };
         let port = self.port.or_else(|| self.upstream.iter().map(|(_, port)| *port).min());
         let port = port.map(|port| port.to_string()).unwrap_or_default();
-        let text = format!("{service}-{host}-{port}-{}", self.name_suffix).to_ascii_lowercase();
+        let text = format!("{service}-{host}-{port}").to_ascii_lowercase();
         let words = text.split(|c: char| !c.is_ascii_alphanumeric());
         words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-")
     }
@@ -257,8 +245,8 @@ impl ServiceArgs {
             let port =
                 self.inbound_port.unwrap_or(if shares_port { service_port } else { reserved_port });
             let mut inbound = json!({"address": address, "port": port, "servicePort": service_port, "tags": tags});
-            // Each instance picks another port, so MeshServices and policies need a name that all share.
-            if self.inbound_port.is_none() && !shares_port {
+            // The instances' inbound ports can differ, so MeshServices and policies need a name that all share.
+            if port != service_port {
                 inbound["name"] = json!(service_port.to_string());
             }
             if let Some(service_address) = self.service_address {

@@ -48,7 +48,7 @@ pub struct DataplaneClaims {
     /// Forbids labels that are not among `tags`. It is issued with `strict_tags`, but earlier credentials lack it.
     #[serde(rename = "StrictLabels", default, skip_serializing_if = "std::ops::Not::not")]
     pub strict_labels: bool,
-    /// The networks in which the proxy may advertise addresses. Not in Kuma.
+    /// The addresses that the proxy may advertise. Of a range, only the one that it connects from. Not in Kuma.
     #[serde(rename = "Addresses", default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<IpNet>,
     #[serde(rename = "Type", default)]
@@ -109,6 +109,16 @@ pub enum ClaimMismatch {
          {actual:?}: use one of those IP addresses, or issue the credential with another --address"
     )]
     Address { allowed: Vec<IpNet>, actual: String },
+    #[error(
+        "the credential restricts the proxy's addresses to a range, so it can advertise only the \
+         one that it connects from, and not {0}: issue the credential with --address {0}"
+    )]
+    ForeignAddress(IpAddr),
+    #[error(
+        "the credential is bound to addresses and not to a name, so the proxy's name must end in \
+         -{0} or -{0}-PORT: rename the proxy, or issue the credential with --name"
+    )]
+    ForeignName(String),
 }
 
 /// Parses an entry of [`DataplaneClaims::addresses`], such as `10.1.0.3` or `10.1.0.0/24`.
@@ -206,28 +216,67 @@ impl DataplaneClaims {
     }
 
     /// Checks the addresses at which a proxy asks to be called. An ingress connects to them without verifying who answers.
+    /// `source` is the address that the proxy connects from.
     ///
     /// # Errors
     /// Returns the first address outside the claim. That includes any DNS name, whose owner could point it anywhere.
-    pub fn check_addresses(&self, dataplane: &Dataplane) -> Result<(), ClaimMismatch> {
+    pub fn check_addresses(
+        &self,
+        dataplane: &Dataplane,
+        source: Option<IpAddr>,
+    ) -> Result<(), ClaimMismatch> {
         if self.addresses.is_empty() {
             return Ok(());
         }
 
         let networking = &dataplane.networking;
-        let of_inbounds = networking.inbound.iter().map(|inbound| networking.endpoint_of(inbound));
-        for text in of_inbounds.chain([networking.endpoint()]) {
-            let is_allowed = text.parse::<IpAddr>().is_ok_and(|address| self.allows(address));
-            if !is_allowed {
-                let allowed = self.addresses.clone();
-                return Err(ClaimMismatch::Address { allowed, actual: text.to_owned() });
-            }
+        self.check_address(networking.endpoint(), source)?;
+        for inbound in &networking.inbound {
+            self.check_address(networking.endpoint_of(inbound), source)?;
         }
         Ok(())
     }
 
-    fn allows(&self, address: IpAddr) -> bool {
-        self.addresses.iter().any(|network| network.contains(&address.to_canonical()))
+    /// Checks that a proxy whose credential has addresses but no name is named after its address, as `dp run` does by
+    /// default. It could otherwise take the name of any proxy that restarts.
+    ///
+    /// # Errors
+    /// Fails for any other name.
+    pub fn check_name(&self, name: &str, dataplane: &Dataplane) -> Result<(), ClaimMismatch> {
+        let Ok(address) = dataplane.networking.endpoint().parse::<IpAddr>() else { return Ok(()) };
+        if self.addresses.is_empty() || !self.name.is_empty() || address.is_loopback() {
+            return Ok(());
+        }
+
+        let text = address.to_string();
+        let words =
+            Vec::from_iter(text.split(['.', ':']).filter(|word| !word.is_empty())).join("-");
+        let suffix = format!("-{words}");
+        let without_port = match name.rsplit_once('-') {
+            Some((rest, port)) if port.parse::<u16>().is_ok() => rest,
+            _ => name,
+        };
+        if name.ends_with(&suffix) || without_port.ends_with(&suffix) {
+            return Ok(());
+        }
+        Err(ClaimMismatch::ForeignName(words))
+    }
+
+    fn check_address(&self, text: &str, source: Option<IpAddr>) -> Result<(), ClaimMismatch> {
+        let parsed = text.parse::<IpAddr>().ok().map(|address| address.to_canonical());
+        let is_allowed = |address: &IpAddr| self.addresses.iter().any(|it| it.contains(address));
+        let Some(address) = parsed.filter(is_allowed) else {
+            let allowed = self.addresses.clone();
+            return Err(ClaimMismatch::Address { allowed, actual: text.to_owned() });
+        };
+
+        // A range also has the addresses of other servers.
+        let is_listed = self.addresses.contains(&address.into());
+        let is_source = source.is_some_and(|source| source.to_canonical() == address);
+        if !is_listed && !is_source {
+            return Err(ClaimMismatch::ForeignAddress(address));
+        }
+        Ok(())
     }
 
     fn check_namespace(&self, namespace: Option<&String>) -> Result<(), ClaimMismatch> {
@@ -322,6 +371,44 @@ mod tests {
             error,
             "has host bits: use 10.1.0.3 for one host, or 10.1.0.0/24 for its network"
         );
+    }
+
+    #[test]
+    fn range_allows_only_the_source_address() {
+        let claims = token(|claims| {
+            claims.addresses =
+                ["10.1.0.0/24", "10.2.0.7"].map(|it| parse_network(it).unwrap()).into();
+        });
+        let allows = |address: &str, source: &str| {
+            claims.check_address(address, source.parse().ok()).is_ok()
+        };
+
+        assert!(allows("10.1.0.3", "10.1.0.3"));
+        assert!(allows("10.1.0.3", "::ffff:10.1.0.3"));
+        assert!(allows("10.2.0.7", "192.0.2.1"));
+        assert!(!allows("10.1.0.4", "10.1.0.3"));
+        assert!(!allows("10.1.0.4", "unknown"));
+        assert!(!allows("192.0.2.1", "192.0.2.1"));
+    }
+
+    #[test]
+    fn addresses_restrict_the_names_of_a_shared_credential() {
+        let mut claims = token(|claims| claims.addresses = vec![parse_network("::/0").unwrap()]);
+        let allows = |claims: &DataplaneClaims, address: &str, name: &str| {
+            let mut dataplane = Dataplane::default();
+            dataplane.networking.address = address.to_owned();
+            claims.check_name(name, &dataplane).is_ok()
+        };
+
+        assert!(allows(&claims, "10.1.0.3", "api-10-1-0-3-8080"));
+        assert!(allows(&claims, "10.1.0.3", "ip-10-1-0-3"));
+        assert!(allows(&claims, "fd00::3", "api-fd00-3-8080"));
+        assert!(!allows(&claims, "10.1.0.3", "api-10-1-0-33-8080"));
+        assert!(!allows(&claims, "10.1.0.3", "api-110-1-0-3"));
+        assert!(!allows(&claims, "10.1.0.3", "api-1"));
+
+        claims.name = "api-1".to_owned();
+        assert!(allows(&claims, "10.1.0.3", "api-1"));
     }
 
     #[test]

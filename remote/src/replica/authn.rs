@@ -271,7 +271,7 @@ impl Principal {
         }
     }
 
-    /// Checks that the credential lets a proxy ask for these labels, tags and addresses.
+    /// Checks that the credential lets a proxy ask for its name, and for these labels, tags and addresses.
     pub(super) fn check_request(
         &self,
         labels: &Labels,
@@ -281,7 +281,8 @@ impl Principal {
         match &self.grant {
             Grant::Dataplane(_, claims) => {
                 claims.check_namespace_tags(dataplane)?;
-                claims.check_addresses(dataplane)?;
+                claims.check_addresses(dataplane, self.source)?;
+                claims.check_name(self.key.name(), dataplane)?;
                 claims.check_labels(labels)
             }
             _ => Ok(()),

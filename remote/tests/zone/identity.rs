@@ -208,7 +208,11 @@ async fn tags_and_labels_cannot_impersonate_another_proxy() {
 async fn proxy_advertises_only_the_addresses_of_its_token() {
     let zone = zone().await;
     let mut web = Client::new(&zone, "web-1", "web", 18001).await;
-    web.token = zone.token(&json!({"mesh": "default", "addresses": ["10.1.0.0/24"]})).await;
+    web.token = zone
+        .token(
+            &json!({"mesh": "default", "name": "web-1", "addresses": ["10.1.0.3", "10.2.0.0/24"]}),
+        )
+        .await;
     web.document["networking"]["address"] = json!("10.1.0.3");
 
     for address in ["10.2.0.9", "::ffff:10.2.0.9", "etcd.internal"] {

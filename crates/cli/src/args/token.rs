@@ -71,7 +71,9 @@ pub(crate) struct DataplaneTokenArgs {
     pub(crate) strict_tags: bool,
     /// Restrict the proxy's address to this IP or range (repeatable)
     ///
-    /// Without it, the proxy can make its zone's ingress connect to any address.
+    /// Of a range, the proxy can use only the address that it connects from. Without --name, its
+    /// name must end in that address. Without this flag, it can make its zone's ingress connect to
+    /// any address.
     #[arg(long, value_name = "IP|CIDR", value_delimiter = ',', value_parser = parse_network)]
     pub(crate) address: Vec<IpNet>,
     /// Restrict the kuma.io/workload label to this value

@@ -45,7 +45,8 @@ pub(super) struct DataplaneTlsArgs {
     strict_tags: bool,
     /// Restrict the proxy's address to this IP or range (repeatable)
     ///
-    /// Without it, the proxy can make its zone's ingress connect to any address.
+    /// Of a range, the proxy can use only the address that it connects from. Without this flag, it
+    /// can make its zone's ingress connect to any address.
     #[arg(long, value_name = "IP|CIDR", value_delimiter = ',', value_parser = parse_network)]
     address: Vec<IpNet>,
     /// Validity period of the certificate

@@ -175,12 +175,15 @@ pub(super) fn stop_redirecting() -> String {
 /// A saved copy of the table can have the flag of a mesh that is no longer permissive.
 pub(super) const FORGET_MODE: &str = "flush set inet higuma permissive\n";
 
-/// Returns a script for a host whose own addresses include the VIPs. Only Envoy's listeners may get their traffic.
+/// Returns a script for a host whose own addresses include the VIPs. Only Envoy's listeners may get their traffic,
+/// so it also resets the connections that another server accepted while the rules were missing.
 pub(super) fn bound_outbounds_script(bound_ports: &BTreeSet<u16>) -> String {
     let ports = Vec::from_iter(bound_ports.iter().map(u16::to_string)).join(", ");
     let listener = higuma_model::vip::REDIRECT;
     format!(
-        "{DELETE_BOUND_OUTBOUNDS}table ip higuma_outbounds {{
+        "table ip higuma_outbounds
+flush table ip higuma_outbounds
+table ip higuma_outbounds {{
   chain output {{
     type nat hook output priority -110;
     {NOT_SYN}
@@ -188,9 +191,14 @@ pub(super) fn bound_outbounds_script(bound_ports: &BTreeSet<u16>) -> String {
   }}
   chain input {{
     type filter hook input priority filter;
-    ip daddr {VIPS} meta l4proto udp reject
-    {NOT_SYN}
-    ip daddr {VIPS} meta l4proto tcp socket wildcard 1 reject with tcp reset
+    ip daddr != {VIPS} return
+    meta l4proto udp reject
+    tcp flags & (syn | ack) == syn socket wildcard 1 reject with tcp reset
+    tcp flags & rst == rst return
+    tcp dport {{ {ports} }} return
+    tcp sport {{ {ports} }} return
+    ct status dnat return
+    meta l4proto tcp reject with tcp reset
   }}
 }}
 "
@@ -199,27 +207,38 @@ pub(super) fn bound_outbounds_script(bound_ports: &BTreeSet<u16>) -> String {
 
 /// Returns an addition to [`bound_outbounds_script`] that gives the redirected calls the `timeouts`.
 pub(super) fn bound_outbounds_timeout_script(timeouts: &[TrackingTimeout]) -> String {
-    let policy = timeout_policy("close: 10", timeouts);
+    let TimeoutPolicy { name, entries } = TimeoutPolicy::new("close: 10", timeouts);
     format!(
         "table ip higuma_outbounds {{
-  ct timeout usual {{ protocol tcp; l3proto ip; policy = {{ {policy} }}; }}
+  ct timeout {name} {{ protocol tcp; l3proto ip; policy = {{ {entries} }}; }}
   chain timeouts {{
     type filter hook output priority -97;
     {NOT_SYN}
-    ip daddr {VIPS} meta l4proto tcp ct status dnat ct timeout set \"usual\"
+    ip daddr {VIPS} meta l4proto tcp ct status dnat ct timeout set \"{name}\"
   }}
 }}
 "
     )
 }
 
-/// Returns the entries of a `ct timeout` policy: `first`, followed by the `timeouts`.
-fn timeout_policy(first: &str, timeouts: &[TrackingTimeout]) -> String {
-    let mut policy = first.to_owned();
-    for TrackingTimeout { state, seconds } in timeouts {
-        policy += &format!(", {state}: {seconds}");
+/// A `ct timeout` object. It cannot be changed, and deleting it gives its connections the host's timeouts again. So it is
+/// named after its entries, and stays until the table is deleted.
+struct TimeoutPolicy {
+    name: String,
+    entries: String,
+}
+
+impl TimeoutPolicy {
+    /// Returns the policy with the entries `first`, followed by the `timeouts`.
+    fn new(first: &str, timeouts: &[TrackingTimeout]) -> Self {
+        let mut entries = first.to_owned();
+        for TrackingTimeout { state, seconds } in timeouts {
+            entries += &format!(", {state}: {seconds}");
+        }
+
+        let name = format!("policy_{:08x}", crc32fast::hash(entries.as_bytes()));
+        Self { name, entries }
     }
-    policy
 }
 
 /// Returns a script that captures the queries to `server` before the agent has announced it.
@@ -387,27 +406,25 @@ impl Rules {
     /// otherwise replace with its own defaults. Outbound ones are soon forgotten if they are reset or unanswered. A SYN that the
     /// [guard](Self::outbound_guard_chain) drops then passes when it is repeated.
     fn timeout_script(&self, timeouts: &[TrackingTimeout]) -> String {
+        let short = TimeoutPolicy::new("close: 1, syn_sent: 2", timeouts);
+        let usual = TimeoutPolicy::new("close: 10", timeouts);
         let mut script = String::new();
-        for (name, own) in [("short", "close: 1, syn_sent: 2"), ("usual", "close: 10")] {
-            let object = format!("ct timeout inet higuma {name}");
-            let policy = timeout_policy(own, timeouts);
-            let add = format!(
-                "add {object} {{ protocol tcp; l3proto inet; policy = {{ {policy} }}; }}\n"
+        for TimeoutPolicy { name, entries } in [&short, &usual] {
+            script += &format!(
+                "add ct timeout inet higuma {name} {{ protocol tcp; l3proto inet; policy = {{ {entries} }}; }}\n"
             );
-            // Adding an object that exists does not change it.
-            script += &format!("{add}delete {object}\n{add}");
         }
 
         let Self { proxy_uid: uid, inbound_port, outbound_port, .. } = self;
         let is_redirected_to = "meta l4proto tcp ct status dnat ct reply proto-src";
         let outbound = vec![
             NOT_SYN.to_owned(),
-            format!("meta l4proto tcp meta skuid {uid} ct timeout set \"short\" return"),
-            format!("{is_redirected_to} {outbound_port} ct timeout set \"short\""),
+            format!("meta l4proto tcp meta skuid {uid} ct timeout set \"{}\" return", short.name),
+            format!("{is_redirected_to} {outbound_port} ct timeout set \"{}\"", short.name),
         ];
         let inbound = vec![
             NOT_SYN.to_owned(),
-            format!("{is_redirected_to} {inbound_port} ct timeout set \"usual\""),
+            format!("{is_redirected_to} {inbound_port} ct timeout set \"{}\"", usual.name),
         ];
         script
             + &add_chains(&[

@@ -169,7 +169,7 @@ impl DataplaneSelector {
 impl Port {
     /// Returns whether this port's traffic goes to `inbound`.
     pub fn targets(&self, inbound: &Inbound<'_>) -> bool {
-        // An agent that picks an inbound's port names it after the application's.
+        // `dp run --port` names an inbound after the application's port.
         let has_number = |number: u16| inbound.port == number || inbound.name.parse() == Ok(number);
         match &self.target_port {
             None => has_number(self.port),

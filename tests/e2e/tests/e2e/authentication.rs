@@ -289,10 +289,15 @@ async fn credentials_restrict_the_address_of_a_proxy() -> Result<()> {
     const ERROR: &str = "restricts the proxy's addresses";
 
     let lab = Lab::loopback(topology()).await?;
-    let own = issue_token(&lab, "--address fd00::1,10.9.8.0/24").await?;
+    let own = issue_token(&lab, "--name web-1 --address fd00::1,10.9.8.7").await?;
     eventually("the token is accepted", || bootstrap(&lab, Some(&own), None, 200)).await?;
-    let other = issue_token(&lab, "--address 10.9.8.6").await?;
-    assert_contains(&bootstrap(&lab, Some(&other), None, 401).await?, ERROR);
+    for addresses in ["10.9.8.6", "10.9.8.0/24"] {
+        let other = issue_token(&lab, &format!("--address {addresses}")).await?;
+        assert_contains(&bootstrap(&lab, Some(&other), None, 401).await?, ERROR);
+    }
+
+    let shared = issue_token(&lab, "--address 10.9.8.7").await?;
+    assert_contains(&bootstrap(&lab, Some(&shared), None, 401).await?, "must end in -10-9-8-7");
 
     let generate = "generate dataplane-tls --out pki --mesh shop --name web-1";
     lab.cli(&format!("{generate} --address 10.9.8.7")).ok().await?;

@@ -240,7 +240,8 @@ async fn service_flags_join_production_zone() -> Result<()> {
         .configure("api-dp", api.flag("--tag", "version=v7"));
     let lab = Lab::temporary(topology, Namespaces::new()?).await?;
     let key = "--signing-key pki/signing-key.pem --key-name lab --valid-for 1h";
-    let token = lab.cli(&format!("generate dataplane-token --mesh default {key}")).ok().await?;
+    let token =
+        lab.cli(&format!("generate dataplane-token --address 10.0.0.0/8 {key}")).ok().await?;
     lab.write("mesh.token", token.stdout.trim())?;
     lab.up().await?;
 
@@ -255,36 +256,6 @@ async fn service_flags_join_production_zone() -> Result<()> {
     assert_eq!(before["inbound"][0]["tags"]["version"], "v7");
     lab.restart("api-dp").await?;
     assert_eq!(networking("api", 8080).await?["inbound"][0]["port"], before["inbound"][0]["port"]);
-    lab.finish()
-}
-
-#[tokio::test]
-async fn proxy_starts_although_another_service_has_its_generated_name() -> Result<()> {
-    require!(Namespaces);
-    let flags = Settings::new()
-        .without("--dataplane-file")
-        .flag("--service", "api")
-        .flag("--port", port::APP)
-        .flag("--dataplane-token-file", "api.token");
-    let topology = Topology::new()
-        .zone("east", 1)
-        .workload("east", Workload::new("web").upstream("api"))
-        .workload("east", Workload::new("api"))
-        .spare()
-        .configure("api-dp", flags);
-    let lab = Lab::namespaces(topology).await?;
-    let generate = "generate dataplane-token --tag kuma.io/service=api --valid-for 1h";
-    lab.write("api.token", lab.cli(generate).ok().await?.stdout.trim())?;
-
-    let name = format!("api-{}-{}", lab.address("api")?, port::APP).replace('.', "-");
-    let squatter = json!({"type": "Dataplane", "mesh": "default", "name": name, "networking": {
-        "address": "192.0.2.1",
-        "inbound": [{"port": 8000, "tags": {"kuma.io/service": "other"}}],
-    }});
-    lab.apply(&squatter.to_string()).await?;
-
-    lab.start("api").await?;
-    wait_for_routes(&lab, &[("web", "api")]).await?;
     lab.finish()
 }
 

@@ -177,8 +177,17 @@ async fn port_of_a_service_stays_free_for_the_application() -> Result<()> {
     lab.restart("web-dp").await?;
     assert_eq!(instance(&lab, "web", "db.own.mesh:5432").await?, "db");
 
+    // Without the rules, the application accepts a call. That connection must not last.
+    lab.signal("web-dp", Signal::STOP)?;
     lab.exec("web", "nft").args(["flush", "ruleset"]).ok().await?;
+    let response = dns_query(&lab.endpoint("web", "solo", 53)?, "db.own.mesh", "A").await?;
+    let vip = *response.addresses.first().context("no address")?;
+    let mut misdirected = lab.network("web")?.endpoint((vip, 5432)).connect().await?;
+    lab.signal("web-dp", Signal::CONT)?;
+
     lab.wait_for_log("web-dp", "restored the nftables rules").await?;
+    misdirected.write_u8(1).await?;
+    ensure!(timeout(HANG_TIMEOUT, misdirected.read_u8()).await?.is_err());
     assert_eq!(instance(&lab, "web", "db.own.mesh:5432").await?, "db");
     lab.finish()
 }
@@ -220,12 +229,14 @@ async fn half_closed_call_outlasts_the_hosts_tracking_timeout() -> Result<()> {
 }
 
 #[tokio::test]
-async fn instances_with_automatic_ports_share_one_port_of_their_mesh_service() -> Result<()> {
+async fn instances_with_different_inbound_ports_share_one_port_of_their_mesh_service() -> Result<()>
+{
     require!(Namespaces, Binary("curl"), Binary("nft"));
     let mut topology =
         zone().manifests(&["{type: Mesh, name: default, meshServices: {mode: Everywhere}}"]);
-    for name in ["api-1", "api-2"] {
-        let flags = Settings::new()
+    let fixed_port = Settings::new().flag("--inbound-port", 18_080);
+    for (name, flags) in [("api-1", Settings::new()), ("api-2", fixed_port)] {
+        let flags = flags
             .without("--dataplane-file")
             .flag("--service", "api")
             .flag("--name", name)

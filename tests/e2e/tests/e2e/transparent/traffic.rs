@@ -331,6 +331,8 @@ async fn half_closed_inbound_connection_outlasts_the_hosts_tracking_timeout() ->
     client.write_u8(1).await?;
     let mut server = accept_caller(&listener).await?;
 
+    // Replacing the rules must not take the timeouts from open connections.
+    lab.cli_on("sink", "install transparent-proxy --proxy-user 5678 --no-persist").ok().await?;
     server.shutdown().await?;
     ensure!(timeout(DELAY, server.read_u8()).await.is_err(), "the connection closed");
     client.write_u8(2).await?;
