@@ -188,10 +188,13 @@ impl Proxy<'_> {
 }
 
 impl Inbound<'_> {
-    /// Returns whether a `sectionName` matches the inbound's name or, if it is unnamed, its port.
+    /// Returns whether a `sectionName` matches the inbound's name or, if that is empty or a number, its port.
     pub fn matches_section(&self, section: &str) -> bool {
+        let is_own_port = || self.port != 0 && section == self.port.to_string();
         match self.name {
-            "" => self.port != 0 && section == self.port.to_string(),
+            "" => is_own_port(),
+            // `dp run --port` names an inbound after its application's port, which must not hide its own from policies.
+            name if name.parse::<u16>().is_ok() => section == name || is_own_port(),
             name => section == name,
         }
     }
@@ -335,5 +338,20 @@ impl TargetRef {
     fn matches_proxy_type(&self, proxy: &Proxy<'_>) -> bool {
         let proxy_type = if proxy.is_gateway { ProxyType::Gateway } else { ProxyType::Sidecar };
         self.proxy_types.as_ref().is_none_or(|types| types.contains(&proxy_type))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_numeric_name_leaves_the_port_selectable() {
+        let tags = Tags::new();
+        let named = |name| Inbound { address: "", port: 18_080, name, tags: &tags };
+
+        assert!(named("8080").matches_section("8080"));
+        assert!(named("8080").matches_section("18080"));
+        assert!(!named("http").matches_section("18080"));
     }
 }
