@@ -303,14 +303,30 @@ async fn new_service_is_unreachable_until_protocol_is_known() {
     let endpoint = format!("::{api_host}:8080::");
     let endpoints = async { while !admin(&web_host, "/clusters").await.contains(&endpoint) {} };
     tokio::time::timeout(TIMEOUT, endpoints).await.expect("web's Envoy has the endpoint");
-    let mut early = TcpStream::connect((web_host.as_str(), 9001)).await.unwrap();
-    let _ = early.write_all(b"GET / HTTP/1.1\r\nhost: api\r\n\r\n").await;
-    let bytes_read = early.read(&mut [0; 64]).await.unwrap_or(0);
-    assert_eq!(bytes_read, 0, "closed without a response");
+    let call = async || {
+        let mut stream = TcpStream::connect((web_host.as_str(), 9001)).await.unwrap();
+        let _ = stream.write_all(b"GET / HTTP/1.1\r\nhost: api\r\nconnection: close\r\n\r\n").await;
+        let mut response = String::new();
+        let _ = stream.read_to_string(&mut response).await;
+        response
+    };
+    assert_eq!(call().await, "", "closed without a response");
 
     web_cp.routes.send_replace(true);
     web_cp.wait_converged(&["default.web-1"]).await;
-    assert_eq!(Client::connect(&web_host, 9001).await.get().await, (200, "api".to_owned()));
+
+    // Envoy acknowledges the route before its workers have the listener that waited for it.
+    let first_response = async {
+        loop {
+            let response = call().await;
+            if !response.is_empty() {
+                return response;
+            }
+        }
+    };
+    let response =
+        tokio::time::timeout(TIMEOUT, first_response).await.expect("web's Envoy answers");
+    assert!(response.starts_with("HTTP/1.1 200") && response.ends_with("api"), "{response}");
 }
 
 /// A proxy passes the bytes of a TCP inbound on, so its application would get the HTTP/2 of other proxies.
