@@ -57,8 +57,8 @@ pub struct RunArgs {
     pub dataplane_file: Option<PathBuf>,
     /// Make `http://SERVICE.mesh/` work from this workload
     ///
-    /// Envoy listens on port 80, regardless of the service's port. The workload needs its own
-    /// network namespace, such as a container's, and CAP_NET_ADMIN.
+    /// Only calls to mesh names are redirected to the proxy. The workload needs its own network
+    /// namespace, such as a container's, with nftables and CAP_NET_ADMIN.
     #[arg(long, env = "HIGUMA_BIND_OUTBOUNDS", hide_short_help = true)]
     pub bind_outbounds: bool,
     /// Loopback port of a transparent proxy's DNS server

@@ -54,7 +54,7 @@ pub use document::{DocumentError, ProxyDocument};
 pub use envoy::{Envoy, ExecEnvoyArgs, Launcher, exec_envoy};
 pub use kubelet::KubeletArgs;
 pub use lifecycle::{Sidecar, run_proxy};
-pub use outbounds::{BindError, BoundOutbounds};
+pub use outbounds::BoundOutbounds;
 pub use ports::ReservedPort;
 pub use pre_stop::pre_stop;
 pub use service::ServiceArgs;

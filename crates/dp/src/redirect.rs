@@ -12,8 +12,8 @@ mod neighbors;
 pub(crate) mod pod;
 mod rules;
 mod stage;
+pub(crate) mod vips;
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -217,7 +217,7 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     host::check_no_kuma_rules()?;
     host::check_vips_are_unused()?;
     ensure!(
-        !is_own_address(vip::RANGE.0.into()) || !Stage::BindingOutbounds.may_be_announced(),
+        !vips::is_in_use(),
         "a proxy with --bind-outbounds runs on this host, and the rules would take its calls: stop \
          it first. Nothing was changed"
     );
@@ -274,8 +274,8 @@ pub fn install(args: &InstallArgs) -> Result<Outcome> {
     }
 
     // A proxy with `--bind-outbounds` leaves these behind if it crashes.
-    if Route::LOCAL_VIPS.change(Change::Remove).is_ok() {
-        remove_vip_rules();
+    if rules.platform == Platform::Host {
+        vips::remove_rules();
     }
     let added = match Route::REDIRECTED_VIPS.change(Change::Add) {
         Err(Errno::EXIST) => false,
@@ -387,7 +387,7 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
         return Ok(Outcome { output: rules::DELETE.trim_end().to_owned(), notes: Vec::new() });
     }
     host::check_privileges()?;
-    let existed = host::nft(&["list", "tables"], "")?.lines().any(|t| t == "table inet higuma");
+    let existed = host::has_table()?;
     let was_redirecting = host::redirects_traffic();
     let mut ending = if existed { end_redirection(args)? } else { Ending::default() };
 
@@ -395,9 +395,11 @@ pub fn uninstall(args: &UninstallArgs) -> Result<Outcome> {
     host::nft(&["-f", "-"], rules::DELETE)?;
     ipv6::remove_route();
     Route::FORMER_REDIRECTED_VIPS.change(Change::Remove).ok();
-    match Route::REDIRECTED_VIPS.change(Change::Remove) {
-        Err(Errno::SRCH) => {}
-        result => result.context("failed to remove the route for VIPs")?,
+    if !vips::is_in_use() {
+        match Route::REDIRECTED_VIPS.change(Change::Remove) {
+            Err(Errno::SRCH) => {}
+            result => result.context("failed to remove the route for VIPs")?,
+        }
     }
     if args.wait && !ending.has_proxy_left {
         let problem = "the zone has not confirmed that a proxy of this host left the mesh. If one crashed or \
@@ -547,36 +549,6 @@ pub(crate) async fn warn_if_redirected(listeners: &[Listener]) {
             );
         }
     }
-}
-
-/// Redirects the calls to VIPs, except on `bound_ports`, and keeps them from servers that listen on all addresses.
-/// This is all that a proxy with `--bind-outbounds` needs of nftables.
-///
-/// # Errors
-/// Fails if `nft` is missing, or the kernel refuses the rules.
-pub(crate) fn install_vip_rules(bound_ports: &BTreeSet<u16>) -> Result<()> {
-    host::nft(&["-f", "-"], &rules::bound_outbounds_script(bound_ports))?;
-
-    // The host's timeouts exist only once something tracks connections, and not every kernel lets a rule set others.
-    let script = rules::bound_outbounds_timeout_script(&host::tracking_timeouts());
-    if let Err(error) = host::nft(&["-f", "-"], &script) {
-        tracing::warn!(
-            "half-closed calls to mesh names can hang after a quiet minute, except on port 80: raise \
-             net.netfilter.nf_conntrack_tcp_timeout_close_wait ({error})"
-        );
-    }
-    Ok(())
-}
-
-/// Returns whether the rules of [`install_vip_rules`] are in place.
-pub(crate) fn has_vip_rules() -> bool {
-    let chain = host::nft(&["list", "chain", "ip", "higuma_outbounds", "output"], "");
-    chain.is_ok_and(|rules| rules.contains("dnat"))
-}
-
-/// Undoes [`install_vip_rules`], if that has succeeded.
-pub(crate) fn remove_vip_rules() {
-    host::nft(&["-f", "-"], rules::DELETE_BOUND_OUTBOUNDS).ok();
 }
 
 /// Returns whether the rules are installed and not on standby.

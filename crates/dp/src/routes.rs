@@ -76,9 +76,6 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// Makes the VIPs addresses of this host.
-    pub(crate) const LOCAL_VIPS: Self = Self::local(Destination::Vips);
-
     /// Makes packets to VIPs routable, so that they reach the redirect rules, but never leave the host.
     pub(crate) const REDIRECTED_VIPS: Self = Self {
         destination: Destination::Vips,
@@ -96,18 +93,13 @@ impl Route {
     };
 
     /// Lets applications reply to [`IPV6_CALLER`] on a host without a default route. It is not an address of any interface.
-    pub(crate) const IPV6_REPLIES: Self =
-        Self::local(Destination::Network { address: IpAddr::V6(IPV6_CALLER), prefix: 128 });
-
-    const fn local(destination: Destination) -> Self {
-        Self {
-            destination,
-            table: RT_TABLE_LOCAL,
-            scope: RT_SCOPE_HOST,
-            kind: RTN_LOCAL,
-            source: None,
-        }
-    }
+    pub(crate) const IPV6_REPLIES: Self = Self {
+        destination: Destination::Network { address: IpAddr::V6(IPV6_CALLER), prefix: 128 },
+        table: RT_TABLE_LOCAL,
+        scope: RT_SCOPE_HOST,
+        kind: RTN_LOCAL,
+        source: None,
+    };
 
     /// Adds or removes the routes in the current network namespace.
     pub(crate) fn change(&self, change: Change) -> Result<(), Errno> {

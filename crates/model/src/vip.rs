@@ -19,7 +19,7 @@ use higuma_policy::services::{ExternalService, ServiceKind, VirtualOutbound};
 
 use crate::names::fnv1a;
 use crate::resource::{Owner, Resource};
-use crate::spec::{Dataplane, SERVICE_TAG, Vip, ZoneIngress};
+use crate::spec::{Dataplane, SERVICE_TAG, TransparentProxying, Vip, ZoneIngress};
 use crate::{Key, Kind, Snapshot};
 
 /// The top-level domain of all hostnames.
@@ -34,8 +34,9 @@ pub const RANGE: (Ipv4Addr, u8) = (Ipv4Addr::new(240, 0, 0, 0), 4);
 /// The port on which each VIP leads to its service, regardless of the instances' ports.
 pub const PORT: u16 = 80;
 
-/// Where a proxy with `--bind-outbounds` receives the calls to other ports. No name gets an address that ends in 0.
-pub const REDIRECT: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(240, 0, 1, 0), PORT);
+/// Where a proxy with `--bind-outbounds` receives the calls to VIPs.
+pub const REDIRECT: SocketAddrV4 =
+    SocketAddrV4::new(Ipv4Addr::LOCALHOST, TransparentProxying::DEFAULT_OUTBOUND_PORT);
 
 /// Maximum number of allocated VIPs. Each takes about 200 bytes of memory, 13 MB in total.
 pub const MAX_VIPS: usize = 65_536;

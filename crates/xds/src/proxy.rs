@@ -20,9 +20,9 @@ pub struct Proxy {
     pub key: Key,
     pub kind: ProxyKind,
     pub zone: Arc<str>,
-    /// Whether Envoy listens on the VIPs of `.mesh` names, which its host routes locally.
+    /// Whether Envoy serves the VIPs of mesh names, although it is not transparent.
     pub bind_outbounds: bool,
-    /// Whether its agent redirects the calls to most ports of those VIPs, to [`higuma_model::vip::REDIRECT`].
+    /// Whether its agent redirects those calls to [`higuma_model::vip::REDIRECT`]. Older agents have Envoy bind the VIPs.
     pub redirects_vips: bool,
     /// The inbound port that its agent has picked. Only proxies learn of it, so no other client needs it.
     pub automatic_port: Option<u16>,

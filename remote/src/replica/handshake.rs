@@ -33,7 +33,7 @@ pub(crate) const SYSTEM_ROOTS_KEY: &str = "higuma.system-roots";
 pub(crate) const NODE_ADDRESS_KEY: &str = "higuma.node-address";
 /// The `serviceAddress` values that belong to the proxy's host, separated by commas.
 const LOCAL_SERVICE_ADDRESSES_KEY: &str = "higuma.local-service-addresses";
-/// Set to `true` by an agent that redirects the calls to most ports of VIPs.
+/// Set to `true` by an agent that redirects the calls to VIPs.
 const REDIRECTS_VIPS_KEY: &str = "higuma.redirects-vips";
 /// The inbound port, if the agent has picked it.
 const AUTOMATIC_PORT_KEY: &str = "higuma.automatic-port";

@@ -141,6 +141,12 @@ pub(super) fn tracking_timeouts() -> Vec<TrackingTimeout> {
     timeouts
 }
 
+/// Returns whether the table of a transparent proxy exists, even on standby.
+pub(super) fn has_table() -> Result<bool> {
+    let tables = nft(&["list", "tables"], "")?;
+    Ok(tables.lines().any(|table| table == "table inet higuma"))
+}
+
 /// Returns whether the rules are installed, and not on standby.
 pub(super) fn redirects_traffic() -> bool {
     let rules = nft(&["list", "chain", "inet", "higuma", "outbound"], "");

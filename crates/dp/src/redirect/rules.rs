@@ -175,11 +175,9 @@ pub(super) fn stop_redirecting() -> String {
 /// A saved copy of the table can have the flag of a mesh that is no longer permissive.
 pub(super) const FORGET_MODE: &str = "flush set inet higuma permissive\n";
 
-/// Returns a script for a host whose own addresses include the VIPs. Only Envoy's listeners may get their traffic,
-/// so it also resets the connections that another server accepted while the rules were missing.
-pub(super) fn bound_outbounds_script(bound_ports: &BTreeSet<u16>) -> String {
-    let ports = Vec::from_iter(bound_ports.iter().map(u16::to_string)).join(", ");
-    let listener = higuma_model::vip::REDIRECT;
+/// Returns a script that redirects only the calls to VIPs, and rejects whatever else is sent to them.
+pub(super) fn bound_outbounds_script() -> String {
+    let port = higuma_model::vip::REDIRECT.port();
     format!(
         "table ip higuma_outbounds
 flush table ip higuma_outbounds
@@ -187,18 +185,12 @@ table ip higuma_outbounds {{
   chain output {{
     type nat hook output priority -110;
     {NOT_SYN}
-    ip daddr {VIPS} tcp dport != {{ {ports} }} dnat to {listener}
+    ip daddr {VIPS} meta l4proto tcp redirect to :{port}
   }}
-  chain input {{
-    type filter hook input priority filter;
-    ip daddr != {VIPS} return
-    meta l4proto udp reject
-    tcp flags & (syn | ack) == syn socket wildcard 1 reject with tcp reset
-    tcp flags & rst == rst return
-    tcp dport {{ {ports} }} return
-    tcp sport {{ {ports} }} return
-    ct status dnat return
-    meta l4proto tcp reject with tcp reset
+  chain guard {{
+    type filter hook output priority -95;
+    ip daddr {VIPS} meta l4proto tcp reject with tcp reset
+    ip daddr {VIPS} reject
   }}
 }}
 "
@@ -214,7 +206,7 @@ pub(super) fn bound_outbounds_timeout_script(timeouts: &[TrackingTimeout]) -> St
   chain timeouts {{
     type filter hook output priority -97;
     {NOT_SYN}
-    ip daddr {VIPS} meta l4proto tcp ct status dnat ct timeout set \"{name}\"
+    meta l4proto tcp ct original ip daddr {VIPS} ct timeout set \"{name}\"
   }}
 }}
 "

@@ -28,7 +28,7 @@ pub(crate) enum Stage {
     Joining,
     /// The proxy has asked to leave the mesh, and exits after its drain time.
     Draining,
-    /// The proxy is not transparent, and needs the routes of `--bind-outbounds`.
+    /// The proxy is not transparent, and needs the redirection of `--bind-outbounds`.
     BindingOutbounds,
 }
 

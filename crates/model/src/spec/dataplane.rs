@@ -1,6 +1,5 @@
 //! Dataplane: `kuma.mesh.v1alpha1.Dataplane`.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BackendRef, MetricsBackend, Protocol, Tags, TransparentProxying};
 use super::{PROTOCOL_TAG, SERVICE_TAG};
-use crate::{Kind, KindSpec, vip};
+use crate::{Kind, KindSpec};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -72,21 +71,6 @@ impl Networking {
             return &inbound.address;
         }
         self.endpoint()
-    }
-
-    /// Returns the ports that the proxy listens on with `--bind-outbounds`. Calls to the other ports of a VIP are
-    /// redirected, because a socket there would keep an application from listening on all addresses.
-    ///
-    /// Those of wildcard listeners are bound too, since Envoy would hand them a redirected call that has no listener.
-    pub fn bound_vip_ports(&self) -> BTreeSet<u16> {
-        let is_wildcard = |text: &str| text.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
-        let inbounds = self.inbound.iter().filter(|inbound| is_wildcard(&inbound.address));
-        let outbounds = self.outbound.iter().filter(|outbound| is_wildcard(&outbound.address));
-
-        let mut ports = BTreeSet::from([vip::PORT]);
-        ports.extend(inbounds.map(|inbound| inbound.port));
-        ports.extend(outbounds.map(|outbound| outbound.port));
-        ports
     }
 }
 

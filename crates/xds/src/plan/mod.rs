@@ -28,7 +28,7 @@ mod whole;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use higuma_model::spec::{Dataplane, Networking};
+use higuma_model::spec::Dataplane;
 use higuma_model::{Capability, Key, Kind};
 use higuma_policy::plan::Tracing;
 use higuma_policy::{Context, Note, PolicyName, Selection, Selector, Severity, Tags};
@@ -262,8 +262,6 @@ struct Sidecar<'a> {
     tracing: Option<Arc<Tracing>>,
     /// Addresses that have a listener.
     bound_addresses: HashSet<Address>,
-    /// The only ports of VIPs that Envoy binds, if its agent redirects the others.
-    bound_vip_ports: Option<BTreeSet<u16>>,
     memory_usage: MemoryUsage<'a>,
     /// The size of the access logs of all listeners so far.
     log_bytes: usize,
@@ -342,10 +340,6 @@ impl<'a> Sidecar<'a> {
             (proxy.key.mesh().into(), HashSet::new(), ProxyPlan::default());
         let whole = WholeProxy::shared(world, mesh, target);
         let tags_header = mesh.policies.needs_tags_header().then(|| whole::tags_header(target));
-        let bound_vip_ports = proxy.redirects_vips.then(|| {
-            let outbound = mesh.outbounds(&proxy.key);
-            Networking { outbound, ..dataplane.networking.clone() }.bound_vip_ports()
-        });
         let mut sidecar = Self {
             proxy,
             world,
@@ -357,7 +351,6 @@ impl<'a> Sidecar<'a> {
             tags_header,
             tracing: None,
             bound_addresses,
-            bound_vip_ports,
             memory_usage: MemoryUsage::new(world.quotas(), proxy.reduction.as_ref()),
             log_bytes: 0,
             plan,

@@ -48,13 +48,11 @@ fn direct_cluster_name(services: &[&Service]) -> String {
 
 impl<'a> Sidecar<'a> {
     /// Returns whether connections to `address` arrive by redirection, so that Envoy must not bind it.
-    pub(super) fn is_virtual(&self, (ip, port): Address) -> bool {
+    pub(super) fn is_virtual(&self, (ip, _): Address) -> bool {
         if self.dataplane.networking.transparent().is_some() {
             return !ip.is_loopback();
         }
-
-        let Some(bound_ports) = &self.bound_vip_ports else { return false };
-        vip::is_in_range(ip) && !bound_ports.contains(&port)
+        self.proxy.redirects_vips && vip::is_in_range(ip)
     }
 
     /// Adds the listener to which the agent of a proxy with `--bind-outbounds` redirects calls.

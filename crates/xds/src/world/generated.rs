@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use higuma_model::spec::{MeshServicesMode, SERVICE_TAG, Tags};
+use higuma_model::spec::{Inbound, MeshServicesMode, SERVICE_TAG, Tags};
 use higuma_model::{Key, Kind, is_mesh_service_name};
 use higuma_policy::Protocol;
 use higuma_policy::services::{
@@ -54,7 +54,7 @@ impl MeshWorld {
         let stored = self.catalog.stored.get(name);
         let is_generated = stored.is_none_or(|stored| stored.is_generated());
         let current = stored.map(|stored| stored.decode::<MeshService>()).transpose().ok()?;
-        let generated = is_generated.then(|| self.generate(name)).flatten();
+        let generated = is_generated.then(|| self.generate(name, current.as_ref())).flatten();
         let is_unused = is_generated && generated.is_none();
         let mut spec = generated.or_else(|| current.clone())?;
         let members: Vec<&Members> = match stored.and_then(|own| self.catalog.get(&own.key)) {
@@ -82,36 +82,83 @@ impl MeshWorld {
 
     /// Returns the MeshService for the local instances of a service, with a port per inbound port.
     /// An inbound that is named after its application's port counts as that one.
-    fn generate(&self, service: &str) -> Option<MeshService> {
+    fn generate(&self, service: &str, current: Option<&MeshService>) -> Option<MeshService> {
         if self.services_mode() == MeshServicesMode::Disabled || !is_mesh_service_name(service) {
             return None;
         }
-        let mut found = BTreeMap::<u16, (&str, Protocol)>::new();
+
+        let mut inbounds_by_port = BTreeMap::<u16, Vec<&Inbound>>::new();
         for (key, index) in self.members.get(service)?.instances.keys() {
             let inbound = self.dataplanes.get(key)?.networking.inbound.get(*index)?;
             let is_named_after_application = inbound.name.parse() == Ok(inbound.application_port());
             let port =
                 if is_named_after_application { inbound.application_port() } else { inbound.port };
-            let (name, protocol) = found.entry(port).or_insert(("", Protocol::Tcp));
-            // Clients fall back to the protocol that the ready instances have in common.
-            (*name, *protocol) = ((*name).max(&inbound.name), inbound.protocol().max(*protocol));
+            inbounds_by_port.entry(port).or_default().push(inbound);
         }
+
+        let current_ports = current.map_or(&[][..], |current| &current.ports);
         let mut names = BTreeSet::new();
-        let ports = found.into_iter().take(MAX_PORTS).map(|(port, (name, protocol))| {
-            let is_usable = name.parse::<u16>().is_err()
-                && !name.is_empty()
-                && has_name_syntax(name)
-                && names.insert(name);
-            Port {
-                name: if is_usable { name.to_owned() } else { port.to_string() },
+        let mut ports = Vec::new();
+        for (port, inbounds) in inbounds_by_port.into_iter().take(MAX_PORTS) {
+            let current = current_ports.iter().find(|current| current.port == port);
+            let name = port_name(&inbounds, current).filter(|name| names.insert(*name));
+            // Clients fall back to the protocol that the ready instances have in common.
+            let protocols = inbounds.iter().map(|inbound| inbound.protocol());
+            let protocol = protocols.fold(Protocol::Tcp, Ord::max);
+            ports.push(Port {
+                name: name.map_or_else(|| port.to_string(), str::to_owned),
                 port,
                 target_port: Some(TargetPort::Number(port)),
                 app_protocol: Some(protocol.into()),
-            }
-        });
+            });
+        }
+
         let tags = Tags::from([(SERVICE_TAG.to_owned(), service.to_owned())]);
         let selector = DataplaneSelector { dataplane_tags: Some(tags), ..Default::default() };
-        let spec = MeshService { selector, ports: ports.collect(), ..MeshService::default() };
+        let spec = MeshService { selector, ports, ..MeshService::default() };
         Some(spec).filter(|spec| !spec.ports.is_empty())
+    }
+}
+
+/// Returns the name of a generated port, or `None` to name it after its number.
+///
+/// Policies select a port by its name, so it keeps the `current` one until all of its `inbounds` have another.
+fn port_name<'a>(inbounds: &[&'a Inbound], current: Option<&'a Port>) -> Option<&'a str> {
+    let is_usable =
+        |name: &&str| !name.is_empty() && name.parse::<u16>().is_err() && has_name_syntax(name);
+    let names = inbounds.iter().map(|inbound| inbound.name.as_str());
+
+    if let Some(current) = current
+        && names.clone().any(|name| !is_usable(&name) || name == current.name)
+    {
+        return Some(current.name.as_str()).filter(is_usable);
+    }
+    names.filter(is_usable).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name_after(current: Option<&str>, inbound_names: &[&str]) -> Option<String> {
+        let named = |name: &&str| Inbound { name: (*name).to_owned(), ..Inbound::default() };
+        let inbounds = Vec::from_iter(inbound_names.iter().map(named));
+        let current = current.map(|name| Port {
+            name: name.to_owned(),
+            port: 8080,
+            target_port: None,
+            app_protocol: None,
+        });
+        port_name(&Vec::from_iter(&inbounds), current.as_ref()).map(str::to_owned)
+    }
+
+    #[test]
+    fn port_keeps_its_name_while_instances_join_and_leave() {
+        assert_eq!(name_after(None, &["8080", "http"]).as_deref(), Some("http"));
+        assert_eq!(name_after(Some("8080"), &["8080", "http"]), None);
+        assert_eq!(name_after(Some("http"), &["", "8080"]).as_deref(), Some("http"));
+        assert_eq!(name_after(Some("http"), &["http", "web"]).as_deref(), Some("http"));
+        assert_eq!(name_after(Some("http"), &["web"]).as_deref(), Some("web"));
+        assert_eq!(name_after(Some("8080"), &["http"]).as_deref(), Some("http"));
     }
 }

@@ -10,7 +10,7 @@ use crate::support::ExecExt as _;
 
 const VIP_RANGE: &str = "240.0.0.0/4";
 const CURL_RESOLVE_FAILED: i32 = 6;
-const CURL_CONNECT_FAILED: i32 = 7;
+const CURL_TIMED_OUT: i32 = 28;
 /// The exit codes of curl for a connection that is closed without a response.
 const CURL_CLOSED: [i32; 3] = [52, 55, 56];
 const DB_HOST_NAME: &str = "
@@ -32,7 +32,7 @@ fn zone() -> Topology {
 
 #[tokio::test]
 async fn names_resolve_within_each_mesh() -> Result<()> {
-    require!(Namespaces, Binary("curl"));
+    require!(Namespaces, Binary("curl"), Binary("nft"));
     let meshes = ["default", "other"].map(manifest::open_mesh);
     let mut topology = zone()
         .manifests(&[&meshes[0], &meshes[1]])
@@ -66,7 +66,7 @@ async fn names_resolve_within_each_mesh() -> Result<()> {
     ] {
         assert_eq!(instance(&lab, client, host).await?, expected, "{host} from {client}");
     }
-    curl(&lab, "other-web", "db.mesh").exits(CURL_CONNECT_FAILED).await?;
+    assert_closed(curl(&lab, "other-web", "db.mesh")).await?;
     curl(&lab, "web", "unknown.mesh").exits(CURL_RESOLVE_FAILED).await?;
     eventually("all proxies are online", || async {
         let table = lab.cli("inspect dataplanes").ok().await?.stdout;
@@ -120,6 +120,8 @@ async fn bind_outbounds_cleans_up_and_explains_failures() -> Result<()> {
     check_vips_are_private(&lab).await?;
     let standby = lab.cli_on("web", "install transparent-proxy --proxy-user 5678 --standby");
     standby.fails(1, "a proxy with --bind-outbounds runs on this host").await?;
+    lab.cli_on("web", "uninstall transparent-proxy").ok().await?;
+    routes().await?.assert_stdout("240.0.0.0/5");
 
     // A replacement removes the routes that a crash has left behind.
     lab.kill("web-dp").await?;
@@ -134,9 +136,21 @@ async fn bind_outbounds_cleans_up_and_explains_failures() -> Result<()> {
     let unprivileged = lab.exec("web", "setpriv").args(drop_capability).args([binary()?]);
     unprivileged.args(&args).exits(1).await?.assert_stderr("--cap-add NET_ADMIN");
 
-    let _listener = lab.network("web")?.endpoint(([0, 0, 0, 0], 80)).listen()?;
-    lab.exec("web", binary()?).args(&args).exits(1).await?.assert_stderr("port 80");
+    let run = || anyhow::Ok(lab.exec("web", binary()?).args(&args));
+    let listener = lab.network("web")?.endpoint(([0, 0, 0, 0], 15_001)).listen()?;
+    run()?.fails(1, "port 15001").await?;
     assert_eq!(routes().await?.stdout, "");
+    drop(listener);
+
+    lab.cli_on("web", "install transparent-proxy --proxy-user 5678 --standby").ok().await?;
+    run()?.fails(1, "has the rules of a transparent proxy").await?;
+    routes().await?.assert_stdout("240.0.0.0/5");
+
+    let file = "proxies/web.yaml";
+    let mut dataplane: Value = std::fs::read_to_string(lab.dir().join(file))?.parse()?;
+    dataplane["networking"]["inbound"][0]["address"] = json!("0.0.0.0");
+    lab.write(file, &dataplane.to_string())?;
+    run()?.fails(1, "would get the calls to that port of any mesh name").await?;
     lab.finish()
 }
 
@@ -152,8 +166,15 @@ async fn check_vips_are_private(lab: &Lab) -> Result<()> {
 
     let route = format!("route add {VIP_RANGE} via {}", lab.address("web")?);
     lab.network("solo")?.configure("ip -batch -", &route)?;
-    assert_closed(curl(lab, "solo", &vip)).await?;
-    curl(lab, "solo", &format!("{vip}:6379")).exits(CURL_CONNECT_FAILED).await?;
+    assert_unanswered(curl(lab, "solo", &vip)).await?;
+    assert_unanswered(curl(lab, "solo", &format!("{vip}:6379"))).await
+}
+
+/// Checks that nothing accepts the connection of a request.
+async fn assert_unanswered(request: Exec) -> Result<()> {
+    let request = request.args(["--max-time", "1", "-w", "%{num_connects}"]);
+    let output = request.exits(CURL_TIMED_OUT).await?;
+    ensure!(output.stdout == "0", "{output}");
     Ok(())
 }
 
@@ -172,22 +193,22 @@ async fn port_of_a_service_stays_free_for_the_application() -> Result<()> {
     assert_eq!(instance(&lab, "web", "db.own.mesh:5432").await?, "db");
 
     let _application = lab.network("web")?.endpoint(([0, 0, 0, 0], 5432)).listen()?;
+    let _web_server = lab.network("web")?.endpoint(([0, 0, 0, 0], 80)).listen()?;
     assert_eq!(instance(&lab, "web", "db.own.mesh:5432").await?, "db");
 
     lab.restart("web-dp").await?;
     assert_eq!(instance(&lab, "web", "db.own.mesh:5432").await?, "db");
 
-    // Without the rules, the application accepts a call. That connection must not last.
+    assert_eq!(instance(&lab, "web", "db.mesh").await?, "db");
+
+    // Without the rules, the application must not answer in place of the service.
     lab.signal("web-dp", Signal::STOP)?;
     lab.exec("web", "nft").args(["flush", "ruleset"]).ok().await?;
-    let response = dns_query(&lab.endpoint("web", "solo", 53)?, "db.own.mesh", "A").await?;
-    let vip = *response.addresses.first().context("no address")?;
-    let mut misdirected = lab.network("web")?.endpoint((vip, 5432)).connect().await?;
+    assert_unanswered(curl(&lab, "web", "db.own.mesh:5432")).await?;
+    assert_unanswered(curl(&lab, "web", "db.mesh")).await?;
     lab.signal("web-dp", Signal::CONT)?;
 
     lab.wait_for_log("web-dp", "restored the nftables rules").await?;
-    misdirected.write_u8(1).await?;
-    ensure!(timeout(HANG_TIMEOUT, misdirected.read_u8()).await?.is_err());
     assert_eq!(instance(&lab, "web", "db.own.mesh:5432").await?, "db");
     lab.finish()
 }
@@ -262,7 +283,7 @@ async fn instances_with_different_inbound_ports_share_one_port_of_their_mesh_ser
 
 #[tokio::test]
 async fn replacement_keeps_the_routes_of_its_predecessor() -> Result<()> {
-    require!(Namespaces, Binary("curl"));
+    require!(Namespaces, Binary("curl"), Binary("nft"));
     let topology = zone().configure("proxy", Settings::new().flag("--drain-time", "1h"));
     let lab = Lab::namespaces(topology).await?;
     lab.set_resolv_conf("web", &format!("nameserver {}\n", lab.address("solo")?))?;
