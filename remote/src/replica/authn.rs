@@ -79,8 +79,8 @@ impl AuthnError {
         }
         format!(
             "{self}: run `higuma generate dataplane-token --mesh {} --name {} \
-             --tag kuma.io/service=SERVICE --valid-for 30d`, and pass the token to \
-             `higuma dp run` with --dataplane-token-file",
+             --tag kuma.io/service=SERVICE --address ADDRESS --valid-for 30d`, and pass the token \
+             to `higuma dp run` with --dataplane-token-file",
             key.mesh(),
             key.name()
         )

@@ -125,6 +125,9 @@ pub(super) fn tracking_timeouts() -> Vec<TrackingTimeout> {
     const MIN_ESTABLISHED_SECS: u32 = 5 * 24 * 60 * 60;
     /// How long one side can stay silent after the other has closed. The kernel's default is a minute.
     const MIN_CLOSE_WAIT_SECS: u32 = 2 * 60 * 60;
+    /// The kernel's default. A half-closed connection is in this state if its FIN was repeated, as the rules can cause.
+    /// Only the proxy's keepalive probes renew it then.
+    const MIN_TIME_WAIT_SECS: u32 = 120;
 
     let mut timeouts = Vec::new();
     for state in ["syn_recv", "established", "fin_wait", "close_wait", "last_ack", "time_wait"] {
@@ -133,6 +136,7 @@ pub(super) fn tracking_timeouts() -> Vec<TrackingTimeout> {
             let minimum = match state {
                 "established" => MIN_ESTABLISHED_SECS,
                 "close_wait" => MIN_CLOSE_WAIT_SECS,
+                "time_wait" => MIN_TIME_WAIT_SECS,
                 _ => 0,
             };
             timeouts.push(TrackingTimeout { state, seconds: minimum.max(seconds) });

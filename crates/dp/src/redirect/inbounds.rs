@@ -32,6 +32,8 @@ pub(super) const LIVENESS_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 150, 6, 8);
 pub(super) const LIVENESS_TTL: u32 = 1;
 /// Starts the name of the filter chain that passes the connections to undeclared ports through.
 const PASSTHROUGH_CHAIN: &str = "inbound:passthrough:";
+/// Starts the name of a filter chain for mTLS.
+const MTLS_CHAIN: &str = "mtls-";
 /// The discard port. The mode needs no particular destination.
 const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9);
 
@@ -50,6 +52,9 @@ pub(super) enum Announcement {
     Deregistered,
     /// The proxy holds the destination's port in that address family, so no other user can.
     Listening,
+    /// No inbound waits for a TLS handshake, so none drops a connection that closes meanwhile.
+    WithoutTls,
+    WithTls,
 }
 
 impl Announcement {
@@ -89,6 +94,7 @@ struct InboundListener {
     address: SocketAddr,
     /// Whether it passes the connections to undeclared ports through.
     passes_through: bool,
+    accepts_tls: bool,
 }
 
 /// The inbound listeners of a transparent proxy.
@@ -121,7 +127,8 @@ impl Inbounds {
             let chains = Listener::decode(any.value)?.filter_chains;
             let passes_through =
                 chains.iter().any(|chain| chain.name.starts_with(PASSTHROUGH_CHAIN));
-            listeners.insert(name, InboundListener { address, passes_through });
+            let accepts_tls = chains.iter().any(|chain| chain.name.starts_with(MTLS_CHAIN));
+            listeners.insert(name, InboundListener { address, passes_through, accepts_tls });
         }
 
         let removed =
@@ -209,5 +216,11 @@ fn announce(listeners: &BTreeMap<String, InboundListener>) {
         Announcement::Permissive.send(NOWHERE);
     } else {
         Announcement::Strict.send(NOWHERE);
+    }
+
+    if listeners.values().any(|listener| listener.accepts_tls) {
+        Announcement::WithTls.send(NOWHERE);
+    } else {
+        Announcement::WithoutTls.send(NOWHERE);
     }
 }

@@ -21,9 +21,11 @@ use super::{Stage, install_optional, ipv6};
 use crate::routes::{Change, Route};
 
 /// The user of the injected containers.
-pub(crate) const PROXY_UID: u32 = 5678;
+pub(crate) const PROXY_UID: u32 = 56_780;
 /// Kubernetes' limit for all annotations of a pod.
 pub(crate) const MAX_SETTINGS_BYTES: usize = 256 << 10;
+/// `nft` runs outside the pod's limits, and takes a minute for 30,000 ports.
+const MAX_LIST_ITEMS: usize = 512;
 
 /// containerd brings up a pod's `lo` while it runs the other plugins.
 const LOOPBACK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -175,6 +177,7 @@ fn parse_list<T, E: std::fmt::Display, C: FromIterator<T>>(
     parse: impl Fn(&str) -> Result<T, E>,
 ) -> Result<C> {
     let items = list.split(',').map(str::trim).filter(|item| !item.is_empty());
+    ensure!(items.clone().count() <= MAX_LIST_ITEMS, "has more than {MAX_LIST_ITEMS} entries");
     items.map(|item| parse(item).map_err(|error| anyhow!("{error}"))).collect()
 }
 

@@ -44,6 +44,7 @@ table inet higuma {
   set inbounds6 { type ipv6_addr . inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
   set ports { type inet_service; flags dynamic, timeout; timeout 2m; size 65535; }
   set permissive { type pkt_type; flags dynamic, timeout; timeout 90s; size 8; }
+  set without_tls { type pkt_type; flags dynamic, timeout; timeout 90s; size 8; }
   set registered { type inet_service; flags dynamic, timeout; timeout 6m; size 65535; }
   set listening { type nf_proto . inet_service; flags dynamic, timeout; timeout 2s; size 256; }
   set running { type pkt_type; flags dynamic, timeout; timeout 2s; size 8; }
@@ -175,8 +176,9 @@ pub(super) fn stop_redirecting() -> String {
 /// A saved copy of the table can have the flag of a mesh that is no longer permissive.
 pub(super) const FORGET_MODE: &str = "flush set inet higuma permissive\n";
 
-/// Returns a script that redirects only the calls to VIPs, and rejects whatever else is sent to them.
-pub(super) fn bound_outbounds_script() -> String {
+/// Returns a script that redirects only the calls to VIPs, and rejects whatever else is sent to them. Only the user
+/// `proxy_uid` can accept those calls, because anyone can take the port of a proxy that has crashed.
+pub(super) fn bound_outbounds_script(proxy_uid: u32) -> String {
     let port = higuma_model::vip::REDIRECT.port();
     format!(
         "table ip higuma_outbounds
@@ -191,6 +193,9 @@ table ip higuma_outbounds {{
     type filter hook output priority -95;
     ip daddr {VIPS} meta l4proto tcp reject with tcp reset
     ip daddr {VIPS} reject
+    tcp flags & (syn | ack) != syn | ack return
+    meta skuid {proxy_uid} return
+    ct original ip daddr {VIPS} drop
   }}
 }}
 "
@@ -452,6 +457,7 @@ impl Rules {
             "meta l4proto != tcp return".to_owned(),
             "tcp flags & (fin | syn | rst | ack) != fin | ack return".to_owned(),
             format!("tcp dport != {port} return"),
+            "meta pkttype @without_tls return".to_owned(),
             format!("ct reply avgpkt > {HANDSHAKE_PACKET_BYTES} return"),
         ];
 
@@ -548,6 +554,8 @@ impl Rules {
             (Announcement::Registered, on_registration("update", "delete")),
             (Announcement::Deregistered, on_registration("delete", "add")),
             (Announcement::Listening, on_listening),
+            (Announcement::WithoutTls, on_flag("update", "without_tls")),
+            (Announcement::WithTls, on_flag("delete", "without_tls")),
         ] {
             let length = UDP_HEADER_BYTES + announcement.payload_bytes();
             let datagram = format!("udp length {length} meta skuid {}", self.proxy_uid);

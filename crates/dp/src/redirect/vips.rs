@@ -31,7 +31,8 @@ pub(crate) fn check_host() -> Result<()> {
 /// # Errors
 /// Fails if the kernel refuses either.
 pub(crate) fn install() -> Result<()> {
-    host::nft(&["-f", "-"], &rules::bound_outbounds_script())
+    let uid = rustix::process::geteuid().as_raw();
+    host::nft(&["-f", "-"], &rules::bound_outbounds_script(uid))
         .context("--bind-outbounds: failed to add the rules for VIPs")?;
 
     // The host's timeouts exist only once something tracks connections, and not every kernel lets a rule set others.

@@ -22,7 +22,8 @@ use crate::token::AUDIENCE;
 
 pub(crate) const SIDECAR: &str = "kuma-sidecar";
 pub(super) const INIT: &str = "kuma-init";
-pub(super) const PROXY_UID: u32 = 5678;
+/// An image's user is unknown at admission, so this must be rare. Kuma's, 5678, is also that of a popular Dockerfile template.
+pub(super) const PROXY_UID: u32 = 56_780;
 /// Injection adds a hook to each container, however small that is.
 const MAX_CONTAINERS: usize = 256;
 /// The values of a ContainerPatch are JSON within strings, and take up to 500 times their size once parsed.

@@ -150,7 +150,7 @@ fn update_follows_the_removal_of_an_annotation() {
 #[test]
 fn update_rejects_a_container_that_would_bypass_the_mesh() {
     let (injected, _) = inject(&json!({}), &json!({})).unwrap();
-    let agent = json!({"name": "agent", "securityContext": {"runAsUser": 5678}});
+    let agent = json!({"name": "agent", "securityContext": {"runAsUser": 56780}});
 
     let patch = json!([{"op": "add", "path": "/spec/containers/-", "value": agent}]);
     let error = update(&injected, &patch).unwrap_err().to_string();
@@ -222,7 +222,7 @@ fn probe_of_an_excluded_port_stays_as_it_is() {
 fn pod_that_cannot_work_in_the_mesh_is_rejected() {
     let none = json!({});
     for (changes, container, error) in [
-        (&none, &json!({"securityContext": {"runAsUser": 5678}}), "would bypass the mesh"),
+        (&none, &json!({"securityContext": {"runAsUser": 56780}}), "would bypass the mesh"),
         (&none, &json!({"ports": [{"containerPort": 15020}]}), "needs port 15020"),
         (&none, &json!({"readinessProbe": {"tcpSocket": {"port": "grpc"}}}), "has no port"),
         (&annotated("traffic.kuma.io/exclude-inbound-ports", "9-1"), &none, "expected ports"),

@@ -145,11 +145,18 @@ impl ServiceRef {
         higuma_meter::charge(1);
         port.meta.kind == self.kind
             && self.port.is_none_or(|number| number == port.spec.port)
-            && (self.section.is_empty() || self.section == port.section())
+            && self.has_section(port)
             && match &self.name {
                 Some(name) => self.has_name(name, port),
                 None => port.meta.has_labels(&self.labels),
             }
+    }
+
+    /// Unlike in Kuma, a number also selects a port that has a name, because a generated port can gain one.
+    fn has_section(&self, port: &ServicePort) -> bool {
+        self.section.is_empty()
+            || self.section == port.spec.name
+            || self.section == port.spec.port.to_string()
     }
 
     fn has_name(&self, name: &str, ServicePort { meta, spec, .. }: &ServicePort) -> bool {

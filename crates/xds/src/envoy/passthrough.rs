@@ -91,6 +91,13 @@ pub(super) fn listener(
     if !closed.is_empty() {
         add(vec![is_within(closed)], tcp_chain(&Err(Refusal::NotReachable)));
     }
+    for (ports, addresses) in unmatched.closed_ports.iter() {
+        let addresses = Vec::from_iter(addresses.iter().filter_map(host));
+        if !addresses.is_empty() {
+            let is_closed = any_of(ports.iter().copied().map(has_port).collect());
+            add(vec![is_within(addresses), is_closed], tcp_chain(&Err(Refusal::NotReachable)));
+        }
+    }
     for (ports, addresses) in &unmatched.pods {
         let is_pod = is_within(addresses.iter().filter_map(host).collect());
         let has_inbound = any_of(ports.iter().copied().map(has_port).collect());

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::cache::Shared;
 use crate::names;
 use crate::proxy::{ListenerRevision, Proxy};
-use crate::world::{Fallback, MeshWorld, PodsByPorts};
+use crate::world::{Fallback, IpsByPorts, MeshWorld, PodsByPorts};
 
 /// An IP address and a port.
 pub(crate) type Address = (IpAddr, u16);
@@ -257,6 +257,8 @@ pub(crate) enum Handler {
 pub(crate) struct Unmatched {
     /// Destinations that are always refused.
     pub(crate) closed: Arc<[IpAddr]>,
+    /// Destinations that are refused on some ports.
+    pub(crate) closed_ports: Arc<IpsByPorts>,
     /// The pods that are called with mTLS, through the cluster [`names::PODS_CLUSTER`].
     pub(crate) pods: PodsByPorts,
     /// The exceptions to the rule that VIPs are refused. The first that matches applies.
@@ -272,6 +274,7 @@ impl Unmatched {
     pub(super) fn new(others: Result<Arc<str>, Refusal>) -> Self {
         Self {
             closed: Arc::default(),
+            closed_ports: Arc::default(),
             pods: PodsByPorts::new(),
             vips: Vec::new(),
             allowed: Vec::new(),

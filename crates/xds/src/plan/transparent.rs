@@ -159,9 +159,11 @@ impl<'a> Sidecar<'a> {
         }
         let is_open =
             direction == Direction::Outbound && (passthrough.is_ok() || !allowed.is_empty());
-        let closed =
-            if is_open { self.mesh.closed_ips_for(&self.proxy.key) } else { Arc::default() };
-        let mut unmatched = Unmatched { closed, allowed, ..Unmatched::new(passthrough) };
+        let mut unmatched = Unmatched { allowed, ..Unmatched::new(passthrough) };
+        if is_open {
+            unmatched.closed = self.mesh.closed_ips_for(&self.proxy.key);
+            unmatched.closed_ports = self.mesh.closed_ports();
+        }
         if is_open || (direction == Direction::Outbound && !self.lists_destinations()) {
             unmatched.pods = self.add_pods(address.0);
         }

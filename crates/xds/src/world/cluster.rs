@@ -1,6 +1,6 @@
 //! The addresses under which Kubernetes exposes services, and their endpoints without a proxy (ADR 0118).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -70,7 +70,12 @@ pub(crate) struct ClosedIps {
     meshed: Arc<[IpAddr]>,
     /// The others. Closing them for a proxy that is about to get their listeners would fail calls in between.
     mixed: Arc<[MixedService]>,
+    /// Of the Services with any other port, the ports without unmeshed endpoints.
+    meshed_ports: Arc<IpsByPorts>,
 }
+
+/// Cluster IPs, by a set of their ports.
+pub(crate) type IpsByPorts = BTreeMap<BTreeSet<u16>, Vec<IpAddr>>;
 
 /// A Service that has both meshed and unmeshed endpoints.
 #[derive(Debug, PartialEq, Eq)]
@@ -94,6 +99,11 @@ impl MeshWorld {
             return self.closed_ips.meshed.clone();
         }
         self.closed_ips.meshed.iter().copied().chain(unlisted).collect()
+    }
+
+    /// Returns the ports that every proxy refuses unless it has a listener for them, at cluster IPs that stay open.
+    pub(crate) fn closed_ports(&self) -> Arc<IpsByPorts> {
+        self.closed_ips.meshed_ports.clone()
     }
 }
 
@@ -320,10 +330,20 @@ impl World {
 
         let mut meshed = BTreeSet::<IpAddr>::new();
         let mut mixed = Vec::new();
+        let mut meshed_ports = IpsByPorts::new();
         for (name, spec) in &self.cluster_services.by_name {
             if spec.ports.iter().all(is_meshed) {
                 meshed.extend(&spec.addresses);
-            } else if spec.ports.iter().all(has_instances) {
+                continue;
+            }
+
+            let ports = spec.ports.iter().filter(|port| is_meshed(port));
+            let ports = BTreeSet::from_iter(ports.map(|port| port.port));
+            if !ports.is_empty() && !spec.addresses.is_empty() {
+                meshed_ports.entry(ports).or_default().extend(&spec.addresses);
+            }
+
+            if spec.ports.iter().all(has_instances) {
                 let services = self.port_keys(name, spec).into_iter().map(|key| key.service);
                 let services = services.filter(|service| mesh.callers.contains_key(service));
                 mixed.push(MixedService {
@@ -332,7 +352,11 @@ impl World {
                 });
             }
         }
-        ClosedIps { meshed: meshed.into_iter().collect(), mixed: mixed.into() }
+        ClosedIps {
+            meshed: meshed.into_iter().collect(),
+            mixed: mixed.into(),
+            meshed_ports: meshed_ports.into(),
+        }
     }
 }
 

@@ -96,28 +96,44 @@ impl MeshWorld {
             inbounds_by_port.entry(port).or_default().push(inbound);
         }
 
-        let current_ports = current.map_or(&[][..], |current| &current.ports);
-        let mut names = BTreeSet::new();
-        let mut ports = Vec::new();
-        for (port, inbounds) in inbounds_by_port.into_iter().take(MAX_PORTS) {
-            let current = current_ports.iter().find(|current| current.port == port);
-            let name = port_name(&inbounds, current).filter(|name| names.insert(*name));
-            // Clients fall back to the protocol that the ready instances have in common.
-            let protocols = inbounds.iter().map(|inbound| inbound.protocol());
-            let protocol = protocols.fold(Protocol::Tcp, Ord::max);
-            ports.push(Port {
-                name: name.map_or_else(|| port.to_string(), str::to_owned),
-                port,
-                target_port: Some(TargetPort::Number(port)),
-                app_protocol: Some(protocol.into()),
-            });
-        }
-
+        let ports = ports(inbounds_by_port, current.map_or(&[], |current| &current.ports));
         let tags = Tags::from([(SERVICE_TAG.to_owned(), service.to_owned())]);
         let selector = DataplaneSelector { dataplane_tags: Some(tags), ..Default::default() };
         let spec = MeshService { selector, ports, ..MeshService::default() };
         Some(spec).filter(|spec| !spec.ports.is_empty())
     }
+}
+
+/// Returns the ports of a generated MeshService, in order. A new one displaces none of the `current` ones, and takes no name from them.
+fn ports(inbounds_by_port: BTreeMap<u16, Vec<&Inbound>>, current: &[Port]) -> Vec<Port> {
+    let find_current = |port: u16| current.iter().find(|current| current.port == port);
+    let mut candidates = Vec::from_iter(inbounds_by_port);
+    candidates.sort_by_key(|(port, _)| find_current(*port).is_none());
+    candidates.truncate(MAX_PORTS);
+
+    let keeps_name = |port: u16, inbounds: &[&Inbound]| {
+        let current = find_current(port);
+        current.is_some_and(|it| port_name(inbounds, current) == Some(&it.name))
+    };
+    candidates.sort_by_key(|(port, inbounds)| !keeps_name(*port, inbounds));
+
+    let mut names = BTreeSet::new();
+    let mut ports = Vec::new();
+    for (port, inbounds) in candidates {
+        let name = port_name(&inbounds, find_current(port)).filter(|name| names.insert(*name));
+        // Clients fall back to the protocol that the ready instances have in common.
+        let protocols = inbounds.iter().map(|inbound| inbound.protocol());
+        let protocol = protocols.fold(Protocol::Tcp, Ord::max);
+        ports.push(Port {
+            name: name.map_or_else(|| port.to_string(), str::to_owned),
+            port,
+            target_port: Some(TargetPort::Number(port)),
+            app_protocol: Some(protocol.into()),
+        });
+    }
+
+    ports.sort_by_key(|port| port.port);
+    ports
 }
 
 /// Returns the name of a generated port, or `None` to name it after its number.
@@ -150,6 +166,25 @@ mod tests {
             app_protocol: None,
         });
         port_name(&Vec::from_iter(&inbounds), current.as_ref()).map(str::to_owned)
+    }
+
+    #[test]
+    fn new_ports_take_neither_a_name_nor_a_place() {
+        let http = Inbound { name: "http".to_owned(), ..Inbound::default() };
+        let generate = |numbers: &[u16], current: &[Port]| {
+            ports(numbers.iter().map(|number| (*number, vec![&http])).collect(), current)
+        };
+        let names = |ports: &[Port]| Vec::from_iter(ports.iter().map(|port| port.name.clone()));
+
+        let first = generate(&[8000], &[]);
+        let joined = generate(&[7000, 8000], &first);
+        assert_eq!(names(&joined), ["7000", "http"]);
+        assert_eq!(generate(&[7000, 8000], &joined), joined);
+        assert_eq!(names(&generate(&[7000], &joined)), ["http"]);
+
+        let flooded = generate(&Vec::from_iter(7000..=8000), &first);
+        assert_eq!(flooded.len(), MAX_PORTS);
+        assert_eq!(flooded.last(), first.last());
     }
 
     #[test]

@@ -50,7 +50,7 @@ pub use generated::ServiceUpdate;
 pub use hostnames::HostClaim;
 
 pub(crate) use catalog::lookup_key;
-pub(crate) use cluster::ClusterAddress;
+pub(crate) use cluster::{ClusterAddress, IpsByPorts};
 pub(crate) use egress::RouteBudget;
 pub(crate) use external::{External, Takeover};
 pub(crate) use hostnames::InterceptedName;

@@ -871,7 +871,8 @@
   difference:
     description: >-
       In permissive mode, a plaintext connection is dropped if its client closes its side before it has sent five bytes. One that sends more and closes at once
-      loses it only if the proxy takes more than 200 ms to accept it, or if the kernel cannot rewrite packets. The same applies to pods.
+      loses it only if the proxy takes more than 200 ms to accept it, or if the kernel cannot rewrite packets. Such a client has to repeat its FIN,
+      which delays it by 200 ms. Its own firewall then forgets the connection if its `nf_conntrack_tcp_timeout_time_wait` is 30 s or less, and the reply takes longer. The same applies to pods.
     output: ''
     remedy: List the port in `--exclude-inbound-ports`, or in the annotation `traffic.kuma.io/exclude-inbound-ports`, while it has such callers.
     remedied: socat -t 20 - TCP:$SERVER:7002 </dev/null

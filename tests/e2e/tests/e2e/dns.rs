@@ -125,6 +125,7 @@ async fn bind_outbounds_cleans_up_and_explains_failures() -> Result<()> {
 
     // A replacement removes the routes that a crash has left behind.
     lab.kill("web-dp").await?;
+    check_other_user_gets_no_calls(&lab).await?;
     lab.start("web-dp").await?;
     lab.signal("web-dp", Signal::TERM)?;
     assert_eq!(lab.wait_exit("web-dp").await?, Some(0));
@@ -168,6 +169,17 @@ async fn check_vips_are_private(lab: &Lab) -> Result<()> {
     lab.network("solo")?.configure("ip -batch -", &route)?;
     assert_unanswered(curl(lab, "solo", &vip)).await?;
     assert_unanswered(curl(lab, "solo", &format!("{vip}:6379"))).await
+}
+
+/// Checks that another user cannot answer calls on the port of a proxy that has crashed.
+async fn check_other_user_gets_no_calls(lab: &Lab) -> Result<()> {
+    let server = "demo-app --bind 127.0.0.1:15001 --service a --version a --zone a --instance a";
+    let as_other_user = lab.exec("web", "setpriv").args(["--reuid=65534"]).args([binary()?]);
+    let mut server = as_other_user.args(server.split(' ')).into_command()?.spawn()?;
+    eventually("the server listens", || curl(lab, "web", "127.0.0.1:15001").ok()).await?;
+
+    assert_unanswered(curl(lab, "web", "web.mesh")).await?;
+    Ok(server.kill().await?)
 }
 
 /// Checks that nothing accepts the connection of a request.

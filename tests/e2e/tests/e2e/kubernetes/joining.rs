@@ -314,6 +314,16 @@ async fn check_pod_address(
     namespace.apply(&without_ports).await?;
     wait_for_responders(&clients.meshed.endpoint(address), &[MESHED]).await?;
 
+    // A port without meshed endpoints must not open the others of its cluster IP.
+    let mut partly_served = service("partly-served");
+    partly_served["spec"] = json!({"selector": {"app": "new"}, "ports": [
+        {"name": "http", "port": HTTP_PORT, "targetPort": 8080, "appProtocol": "http"},
+        {"name": "metrics", "port": 9090, "targetPort": "absent"},
+    ]});
+    namespace.apply(&partly_served).await?;
+    let cluster_address = SocketAddr::new(namespace.cluster_ip("partly-served").await?, HTTP_PORT);
+    wait_for_responders(&clients.meshed.endpoint(cluster_address), &[MESHED]).await?;
+
     let set_permission = async |action: &str| {
         let rule = json!({"targetRef": {"kind": "Mesh"}, "default": {"action": action}});
         apply(cluster, name, "MeshTrafficPermission", json!({"from": [rule]})).await
@@ -321,11 +331,13 @@ async fn check_pod_address(
     set_permission("Deny").await?;
     wait_for_responders(&clients.unmeshed.endpoint(address), &["new-pod in plaintext"]).await?;
     for client in [&clients.meshed, &clients.gateway] {
-        let response = client.endpoint(address).get("/").await.and_then(Response::ok);
-        ensure!(response.is_err(), "a denied client got {response:?}");
+        for address in [address, cluster_address] {
+            let response = client.endpoint(address).get("/").await.and_then(Response::ok);
+            ensure!(response.is_err(), "a denied client of {address} got {response:?}");
+        }
     }
 
-    namespace.kubectl("delete service/new meshtls/test").await?;
+    namespace.kubectl("delete service/new service/partly-served meshtls/test").await?;
     set_permission("Allow").await?;
     Ok(())
 }

@@ -47,8 +47,8 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     cluster.sh("kubectl apply -f -").stdin(PATCH).ok().await?;
     let (mut web, mut gateway) = (client(cluster, "web"), client(cluster, "gateway"));
     web["metadata"]["annotations"] = json!({"kuma.io/container-patches": "limit"});
-    // Its copy must not run as root.
-    web["spec"]["securityContext"] = json!({"runAsUser": 1000});
+    // Its copy must not run as root. Many images have this user, so the rules must not exempt it.
+    web["spec"]["securityContext"] = json!({"runAsUser": 5678});
     gateway["metadata"]["annotations"] = json!({"kuma.io/gateway": "enabled"});
     let mut public = service("gateway");
     (public["spec"]["type"], public["spec"]["ports"][0]["nodePort"]) =

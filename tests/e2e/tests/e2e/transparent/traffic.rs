@@ -340,6 +340,55 @@ async fn half_closed_inbound_connection_outlasts_the_hosts_tracking_timeout() ->
     lab.finish()
 }
 
+#[tokio::test]
+async fn client_that_closes_at_once_gets_a_reply_after_the_hosts_time_wait() -> Result<()> {
+    const SHORTEN_TIMEOUT: &str =
+        "echo 1 >/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_time_wait";
+    const DELAY: Duration = Duration::from_secs(3);
+
+    require!(Namespaces, Binary("nft"));
+    let sink = Workload::new("sink").tag("kuma.io/protocol", "tcp").transparent().without_app();
+    let lab = Lab::namespaces(Topology::new().zone("solo", 1).workload("solo", sink)).await?;
+    lab.apply(&format!("{MTLS_MESH}    mode: PERMISSIVE")).await?;
+    lab.exec("sink", "sh").args(["-c", SHORTEN_TIMEOUT]).ok().await?;
+    lab.cli_on("sink", "install transparent-proxy --proxy-user 5678 --no-persist").ok().await?;
+
+    let listener = lab.network("sink")?.endpoint(([0, 0, 0, 0], 8080)).listen()?;
+    let inbound = lab.endpoint("solo", "sink", 8080)?;
+    let mut client =
+        eventually("the inbound is healthy", || async { Ok(inbound.connect().await?) }).await?;
+    client.write_all(b"request").await?;
+    client.shutdown().await?;
+    let mut server = accept_caller(&listener).await?;
+
+    ensure!(timeout(DELAY, client.read_u8()).await.is_err(), "the connection closed");
+    server.write_u8(2).await?;
+    assert_eq!(timeout(HANG_TIMEOUT, client.read_u8()).await??, 2);
+    lab.finish()
+}
+
+#[tokio::test]
+async fn client_need_not_repeat_its_fin_without_mtls() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    let sink = Workload::new("sink").tag("kuma.io/protocol", "tcp").transparent().without_app();
+    let topology = Topology::new().zone("solo", 1).workload("solo", sink);
+    let lab = Lab::namespaces(topology.manifests(&["{type: Mesh, name: default}"])).await?;
+
+    let listener = lab.network("sink")?.endpoint(([0, 0, 0, 0], 8080)).listen()?;
+    let inbound = lab.endpoint("solo", "sink", 8080)?;
+    let mut client =
+        eventually("the inbound is healthy", || async { Ok(inbound.connect().await?) }).await?;
+    client.write_all(b"request").await?;
+    client.shutdown().await?;
+    accept_caller(&listener).await?.read_to_end(&mut Vec::new()).await?;
+
+    // The rules list each client whose FIN they have removed.
+    let delayed = lab.exec("sink", "nft").args(["list", "set", "inet", "higuma", "closing4"]);
+    let delayed = delayed.ok().await?.stdout;
+    ensure!(!delayed.contains("elements"), "{delayed}");
+    lab.finish()
+}
+
 /// Returns the first connection that sends a byte, which the agent's health checks do not.
 async fn accept_caller(listener: &tokio::net::TcpListener) -> Result<tokio::net::TcpStream> {
     loop {
