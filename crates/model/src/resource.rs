@@ -224,7 +224,7 @@ pub mod labels {
     /// If `disabled`, a zone's resource is not sent to the global control plane.
     pub const KDS_SYNC: &str = "kuma.io/kds-sync";
     /// The controller that generated a resource, and overwrites changes to it.
-    pub const MANAGED_BY: &str = "kuma.io/managed-by";
+    pub const MANAGED_BY: &str = higuma_policy::services::MANAGED_BY_LABEL;
     pub const MESH: &str = "kuma.io/mesh";
     /// On a Dataplane that only represents a proxy of another control plane, the name of that product.
     pub const MIRROR_OF: &str = "higuma.io/mirror-of";

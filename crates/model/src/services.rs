@@ -11,8 +11,7 @@ use higuma_policy::services::{
 use crate::spec::Tags;
 use crate::{Kind, KindSpec, Owner, Resource, SpecDecodeError, labels, unhashed_name};
 
-/// The value of [`labels::MANAGED_BY`] on a MeshService that a zone generates from its Dataplanes.
-pub const MESH_SERVICE_GENERATOR: &str = "meshservice-generator";
+pub use higuma_policy::services::MESH_SERVICE_GENERATOR;
 
 impl KindSpec for MeshService {
     const KIND: Kind = Kind::MeshService;
@@ -114,7 +113,7 @@ impl Resource {
 
     /// Returns whether a zone generated this MeshService from its Dataplanes.
     pub fn is_generated(&self) -> bool {
-        self.labels.get(labels::MANAGED_BY).is_some_and(|by| by == MESH_SERVICE_GENERATOR)
+        higuma_policy::services::is_generated(&self.labels)
     }
 }
 

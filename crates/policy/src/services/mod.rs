@@ -18,7 +18,10 @@ pub use external::{
     ExternalEndpoint, ExternalServers, ExternalService, MeshExternalService, Origination,
 };
 pub use hostnames::{HostnameGenerator, VirtualOutbound};
-pub use reference::{ServiceId, ServiceKind, ServiceMeta, ServicePort, ServiceRef};
+pub use reference::{
+    MANAGED_BY_LABEL, MESH_SERVICE_GENERATOR, ServiceId, ServiceKind, ServiceMeta, ServicePort,
+    ServiceRef, is_generated,
+};
 pub(crate) use source::DataSource;
 pub use source::{Pem, Source};
 pub(crate) use spec::LabelSelector;

@@ -10,6 +10,16 @@ use crate::role::{DISPLAY_NAME_LABEL, split_service_tag};
 use crate::tags::Tags;
 use crate::target::{Labels, Named};
 
+/// The label that names the component that writes a resource.
+pub const MANAGED_BY_LABEL: &str = "kuma.io/managed-by";
+/// The value of [`MANAGED_BY_LABEL`] on a MeshService that a zone generates from its Dataplanes.
+pub const MESH_SERVICE_GENERATOR: &str = "meshservice-generator";
+
+/// Returns whether these are the labels of a MeshService that a zone generates from its Dataplanes.
+pub fn is_generated(labels: &Labels) -> bool {
+    labels.get(MANAGED_BY_LABEL).is_some_and(|by| by == MESH_SERVICE_GENERATOR)
+}
+
 /// The kind of a resource that defines a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ServiceKind {
@@ -152,11 +162,12 @@ impl ServiceRef {
             }
     }
 
-    /// Unlike in Kuma, a number also selects a port that has a name, because a generated port can gain one.
+    /// A number also selects a generated port that has a name, because the port gets that from its instances.
     fn has_section(&self, port: &ServicePort) -> bool {
-        self.section.is_empty()
-            || self.section == port.spec.name
-            || self.section == port.spec.port.to_string()
+        if self.section.is_empty() || self.section == port.section() {
+            return true;
+        }
+        is_generated(&port.meta.labels) && self.section.parse() == Ok(port.spec.port)
     }
 
     fn has_name(&self, name: &str, ServicePort { meta, spec, .. }: &ServicePort) -> bool {
@@ -187,5 +198,33 @@ impl fmt::Display for ServiceRef {
         self.namespace.iter().try_for_each(|namespace| write!(f, " in namespace {namespace}"))?;
         self.port.iter().try_for_each(|port| write!(f, " with port {port}"))?;
         if self.section.is_empty() { Ok(()) } else { write!(f, " with port {}", self.section) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn number_selects_named_port(labels: Labels) -> bool {
+        let meta = ServiceMeta {
+            kind: ServiceKind::MeshService,
+            name: "web".to_owned(),
+            stored_name: "web".to_owned(),
+            zone: None,
+            labels,
+            created: 0,
+        };
+        let spec =
+            Port { name: "http".to_owned(), port: 8080, target_port: None, app_protocol: None };
+        let port = ServicePort::new(&Arc::new(meta), spec);
+        let section = "8080".to_owned();
+        ServiceRef { section, ..ServiceRef::new(ServiceKind::MeshService) }.matches(&port)
+    }
+
+    #[test]
+    fn number_selects_a_named_port_only_if_it_is_generated() {
+        let generated = [(MANAGED_BY_LABEL.to_owned(), MESH_SERVICE_GENERATOR.to_owned())];
+        assert!(number_selects_named_port(Labels::from(generated)));
+        assert!(!number_selects_named_port(Labels::new()));
     }
 }
