@@ -81,8 +81,10 @@ fn warnings(
     let open = services.take(MAX_LINES).filter_map(|key| open_selector_warning(after, key));
     lines.extend(open);
 
-    let externals = changed.keys().filter(|key| key.kind() == Kind::ExternalService);
-    let deleted = externals.filter(|key| after.get(key).is_none()).take(MAX_LINES);
+    let externals = || changed.keys().filter(|key| key.kind() == Kind::ExternalService);
+    let withdrawn = externals().filter_map(|key| withdrawn_name_warning(before, after, key));
+    lines.extend(withdrawn.take(MAX_LINES));
+    let deleted = externals().filter(|key| after.get(key).is_none()).take(MAX_LINES);
     lines.extend(deleted.filter_map(|key| intercepted_server_warning(before, after, key)));
 
     // Deleting a Zone also deletes the global's copies of its proxies.
@@ -129,6 +131,26 @@ fn intercepted_server_warning(before: &Snapshot, after: &Snapshot, key: &Key) ->
              applications still call that, first set networking.disableHostDNSEntry and wait 30 s"
         )
     })
+}
+
+/// Warns that `disableHostDNSEntry` changes the calls of every transparent proxy to a server's own address.
+fn withdrawn_name_warning(before: &Snapshot, after: &Snapshot, key: &Key) -> Option<String> {
+    let old = before.get(key)?.decode::<ExternalService>().ok()?;
+    let new = after.get(key)?.decode::<ExternalService>().ok()?;
+    if !old.intercepts_address() || new.intercepts_address() {
+        return None;
+    }
+
+    let effect = if old.servers().tls.is_some() {
+        "are no longer encrypted by it"
+    } else {
+        "fail if passthrough is restricted, until the caller has resolved it again"
+    };
+    Some(format!(
+        "calls to the own address of {key} through any transparent proxy {effect}: first change \
+         those applications to {}.mesh",
+        old.service()
+    ))
 }
 
 /// Warns if a zone that was limited to some meshes no longer is.

@@ -59,6 +59,12 @@ fn warns_before_deleting_a_server_that_transparent_proxies_intercept() {
     assert!(delete(external(""), &clients)[0].contains("first set networking.disableHostDNSEntry"));
     assert!(delete(external(r#","disableHostDNSEntry":true"#), &clients).is_empty());
     assert!(delete(external(""), &[proxy("web")]).is_empty());
+
+    let with_tls = r#","tls":{"enabled":true}"#;
+    let before = snapshot([external(with_tls)]);
+    let after = snapshot([external(&format!(r#"{with_tls},"disableHostDNSEntry":true"#))]);
+    assert!(change_warnings(&before, &after, &[])[0].contains("no longer encrypted"));
+    assert!(change_warnings(&after, &before, &[]).is_empty());
     assert!(delete(external(""), &[client, proxy("pay")]).is_empty());
 }
 

@@ -25,6 +25,9 @@ use crate::names;
 use crate::plan::policy_key;
 use crate::proxy::Problem;
 
+/// The tag with the name of an ExternalService, as in Kuma.
+const NAME_TAG: &str = "kuma.io/external-service-name";
+
 /// A MeshExternalService or an ExternalService.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct External {
@@ -105,6 +108,22 @@ impl External {
     /// Returns whether it is bound to a zone other than `zone`.
     pub(crate) fn is_elsewhere(&self, zone: &str) -> bool {
         self.tags.get(ZONE_TAG).is_some_and(|own| own != zone)
+    }
+}
+
+/// Gives a [`NAME_TAG`] to each ExternalService whose own address would otherwise also select another of `externals`.
+fn distinguish_servers(externals: &mut [External]) {
+    let selects_another = |own: &External| {
+        let subset = own.subset();
+        externals.iter().any(|it| it.endpoints != own.endpoints && includes(&it.tags, &subset))
+    };
+    let are_ambiguous =
+        Vec::from_iter(externals.iter().map(|it| it.intercepts && selects_another(it)));
+
+    for (external, is_ambiguous) in externals.iter_mut().zip(are_ambiguous) {
+        if is_ambiguous {
+            external.tags.insert(NAME_TAG.to_owned(), external.key.name().to_owned());
+        }
     }
 }
 
@@ -299,9 +318,11 @@ impl MeshWorld {
                     all of its ExternalServices";
                 found.tls = Err(Problem::skipped(key, message));
             }
-            externals.push(Arc::new(found));
+            externals.push(found);
         }
-        externals
+
+        distinguish_servers(&mut externals);
+        externals.into_iter().map(Arc::new).collect()
     }
 
     /// Returns the services of the ExternalServices, and the subsets that have all the tags of one.
@@ -311,6 +332,12 @@ impl MeshWorld {
             let subset = Destination::from_tags(&external.tags);
             destinations.insert(Destination { service: subset.service.clone(), tags: Tags::new() });
             destinations.insert(subset);
+        }
+
+        // These include the subsets that only tell servers apart.
+        let services = Vec::from_iter(destinations.iter().filter(|it| it.tags.is_empty()).cloned());
+        for facts in services.iter().filter_map(|whole| self.facts(&whole.service)) {
+            destinations.extend(facts.externals.iter().map(|it| Destination::from_tags(&it.tags)));
         }
         destinations
     }

@@ -168,6 +168,7 @@ async fn other_ports_of_an_external_service_follow_the_passthrough_settings() ->
     check_servers_with_roles(&lab, host).await?;
     check_withdrawn_name(&lab, host).await?;
     check_withdrawal_under_load(&lab).await?;
+    check_host_without_dns_redirection(&lab, host).await?;
     lab.finish()
 }
 
@@ -212,21 +213,40 @@ async fn check_withdrawal_under_load(lab: &Lab) -> Result<()> {
     }
 }
 
-/// A call to a server's own address must not reach another server of its service.
+/// A call to a server's own address must not reach another server of its service, even one with the same tags.
 async fn check_servers_with_roles(lab: &Lab, host: Ipv4Addr) -> Result<()> {
     let servers = [(format!("{host}:7001"), "7001"), ("c.example.test:7002".to_owned(), "7002")];
-    for (address, role) in &servers {
-        let tags = json!({"kuma.io/service": "second", "role": role});
-        let networking = json!({"address": address});
-        let name = format!("role-{role}");
-        let external = json!({"type": "ExternalService", "name": name, "networking": networking, "tags": tags});
-        lab.apply(&external.to_string()).await?;
-    }
-
-    for (address, role) in &servers {
-        for _ in 0..6 {
-            assert_eq!(instance(lab, "web", address).await?, *role);
+    for roles in [["primary", "replica"], ["any", "any"]] {
+        for ((address, instance), role) in servers.iter().zip(roles) {
+            let tags = json!({"kuma.io/service": "second", "role": role});
+            let networking = json!({"address": address});
+            let name = format!("server-{instance}");
+            let external = json!({"type": "ExternalService", "name": name, "networking": networking, "tags": tags});
+            lab.apply(&external.to_string()).await?;
         }
+
+        for (address, expected) in &servers {
+            for _ in 0..6 {
+                assert_eq!(instance(lab, "web", address).await?, *expected);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A host that is about to leave resolves the real address, and can still call the VIP that it has cached.
+async fn check_host_without_dns_redirection(lab: &Lab, host: Ipv4Addr) -> Result<()> {
+    const NAME: &str = "a.example.test";
+
+    let cached = resolve(lab, "web", NAME).await?;
+    ensure!(cached != host);
+    lab.apply(&tcp_passthrough(host, &[7001])).await?;
+    let install = "install transparent-proxy --proxy-user 5678 --no-persist --no-dns";
+    lab.cli_on("web", install).ok().await?;
+
+    assert_eq!(resolve(lab, "web", NAME).await?, host);
+    for address in [cached, host.into()] {
+        assert_eq!(instance(lab, "web", &format!("{address}:7001")).await?, "7001");
     }
     Ok(())
 }
