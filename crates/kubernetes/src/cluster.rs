@@ -192,7 +192,7 @@ impl Cluster {
     }
 
     /// Returns the namespaces with injection that have pods without a sidecar, which started before the namespace had its
-    /// label, or while no injector was installed.
+    /// label, or while no injector was installed, or which use the host's network.
     pub fn namespaces_with_uninjected_pods(&self, placement: &Placement) -> Vec<NamespaceWarning> {
         let mut warnings = Vec::new();
         for ((_, name), namespace) in &self.namespaces.items {
@@ -205,6 +205,17 @@ impl Cluster {
                 let reason = format!(
                     "it has sidecar injection, but pods such as {pod_name} have no sidecar and \
                      accept calls from anyone"
+                );
+                warnings.push(NamespaceWarning { name: name.clone(), reason });
+            }
+
+            let mut pods = self.pods.find(name, String::new());
+            if let Some((pod_name, _)) =
+                pods.find(|(_, pod)| pod.uses_host_network && pod.expects_sidecar())
+            {
+                let reason = format!(
+                    "pods such as {pod_name} use the host's network and get no sidecar, so strict mTLS \
+                     refuses their calls; label them kuma.io/sidecar-injection=disabled to accept that"
                 );
                 warnings.push(NamespaceWarning { name: name.clone(), reason });
             }

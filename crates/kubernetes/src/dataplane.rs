@@ -146,9 +146,14 @@ impl Pod {
 
     /// Returns whether it has no sidecar, although a replacement in a namespace with injection would get one.
     pub(crate) fn lacks_sidecar(&self) -> bool {
+        self.expects_sidecar() && !self.uses_host_network
+    }
+
+    /// Returns whether it has no sidecar, although it has not opted out of its namespace's injection.
+    pub(crate) fn expects_sidecar(&self) -> bool {
         let label = self.labels.get(INJECTION_LABEL);
         let opts_out = label.and_then(|value| switch(value)) == Some(false);
-        !(self.has_proxy || self.uses_host_network || self.is_terminating || opts_out)
+        !(self.has_proxy || self.is_terminating || opts_out)
     }
 
     /// Returns whether it runs a zone ingress or a zone egress.

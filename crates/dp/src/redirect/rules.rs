@@ -455,8 +455,11 @@ impl Rules {
         let port = self.inbound_port;
         let mut rules = vec![
             "meta l4proto != tcp return".to_owned(),
-            "tcp flags & (fin | syn | rst | ack) != fin | ack return".to_owned(),
             format!("tcp dport != {port} return"),
+            // A new connection can have the port of one that has just closed.
+            "tcp flags & (syn | ack) == syn delete @closing4 { ip saddr . tcp sport }".to_owned(),
+            "tcp flags & (syn | ack) == syn delete @closing6 { ip6 saddr . tcp sport }".to_owned(),
+            "tcp flags & (fin | syn | rst | ack) != fin | ack return".to_owned(),
             "meta pkttype @without_tls return".to_owned(),
             format!("ct reply avgpkt > {HANDSHAKE_PACKET_BYTES} return"),
         ];

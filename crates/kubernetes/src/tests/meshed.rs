@@ -169,6 +169,9 @@ fn warns_about_pods_that_missed_their_injection() {
     opted_out["metadata"]["labels"] = json!({"kuma.io/sidecar-injection": "disabled"});
     let mut on_host = plain.clone();
     on_host["spec"] = json!({"hostNetwork": true});
+    let reason = &warnings("enabled", &on_host)[0].reason;
+    assert!(reason.contains("use the host's network"), "{reason}");
+    on_host["metadata"] = opted_out["metadata"].clone();
     let mut terminating = plain.clone();
     terminating["metadata"]["deletionTimestamp"] = json!("2027-01-01T00:00:00Z");
     for pod in [pod(), opted_out, on_host, terminating] {

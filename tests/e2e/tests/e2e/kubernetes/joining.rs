@@ -17,6 +17,7 @@ const TCP_PORT: u16 = 81;
 pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     let clients = Clients::deploy(cluster).await?;
     follow_guide(&Namespace::create(cluster, "store").await?, &clients).await?;
+    check_forbidden_sidecars(&Namespace::create(cluster, "baseline").await?).await?;
     check_mixed_service(&Namespace::create(cluster, "mixed").await?, &clients).await?;
     check_edited_service(&Namespace::create(cluster, "edited").await?, &clients).await?;
     cluster.run("kubectl delete namespace clients --wait=false").await?;
@@ -259,6 +260,20 @@ async fn wait_for_responders(endpoint: &Endpoint, expected: &[&str]) -> Result<(
         Ok(())
     })
     .await
+}
+
+/// The guide must restart nothing in a namespace that would reject the pods with sidecars.
+async fn check_forbidden_sidecars(namespace: &Namespace<'_>) -> Result<()> {
+    let enforce = "pod-security.kubernetes.io/enforce=baseline";
+    namespace.kubectl(&format!("label namespace {} {enforce} --overwrite", namespace.name)).await?;
+    namespace.kubectl("create deployment idle --image=absent --replicas=0").await?;
+
+    let error =
+        namespace.run_guide("2. Restart its pods").await.err().context("the step passes")?;
+    ensure!(format!("{error:#}").contains("NET_ADMIN"), "{error:#}");
+    let generation = "get deployment idle -o jsonpath={.metadata.generation}";
+    assert_eq!(namespace.kubectl(generation).await?.trim(), "1");
+    namespace.delete().await
 }
 
 const MESHED: &str = "new-pod in mTLS";

@@ -437,6 +437,31 @@ async fn plaintext_client_can_send_and_close_at_once() -> Result<()> {
         Ok(())
     })
     .await?;
+
+    eventually("two messages from one port arrive", || async {
+        let source = (lab.address("solo")?, rand::random_range(20_000..30_000));
+        for _ in 0..2 {
+            let socket = client.enter(tokio::net::TcpSocket::new_v4)?;
+            socket.set_reuseaddr(true)?;
+            socket.bind(source.into())?;
+
+            lab.pause("sink-dp")?;
+            let sent =
+                async { socket.connect(inbound.into()).await?.write_all(b"message").await }.await;
+            lab.resume("sink-dp")?;
+            sent?;
+
+            let mut stream = timeout(Duration::from_secs(5), accept_caller(&server)).await??;
+            stream.read_to_end(&mut Vec::new()).await?;
+            drop(stream);
+            let open =
+                || lab.exec("solo", "ss").args(["-Htn", "sport", "=", &source.1.to_string()]).ok();
+            wait_eq("the open connections", String::new(), async || Ok(open().await?.stdout))
+                .await?;
+        }
+        Ok(())
+    })
+    .await?;
     lab.finish()
 }
 
