@@ -193,3 +193,20 @@ fn add_route() -> Result<(), Errno> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_the_entries_of_a_list() {
+        let parse = |count: usize| {
+            let ports = Vec::from_iter((1..=count).map(|port| port.to_string())).join(",");
+            PodRules::parse(&format!(r#"{{"exclude-inbound-ports": "{ports}"}}"#))
+        };
+
+        assert!(parse(MAX_LIST_ITEMS).is_ok());
+        let error = parse(MAX_LIST_ITEMS + 1).unwrap_err();
+        assert_eq!(format!("{error:#}"), "exclude-inbound-ports: has more than 512 entries");
+    }
+}

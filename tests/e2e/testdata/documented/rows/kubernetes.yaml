@@ -1,1 +1,2 @@
 - {manifest: kubernetes.md#1.-allow-its-callers, tested_in: tests/e2e/kubernetes/joining.rs}
+- {manifest: kubernetes.md#2.-restart-its-pods, tested_in: tests/e2e/kubernetes/joining.rs}
