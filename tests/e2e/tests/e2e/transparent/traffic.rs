@@ -319,9 +319,7 @@ async fn half_closed_inbound_connection_outlasts_the_hosts_tracking_timeout() ->
     const DELAY: Duration = Duration::from_secs(3);
 
     require!(Namespaces, Binary("nft"));
-    let sink = Workload::new("sink").tag("kuma.io/protocol", "tcp").transparent().without_app();
-    let lab = Lab::namespaces(Topology::new().zone("solo", 1).workload("solo", sink)).await?;
-    lab.apply(&format!("{MTLS_MESH}    mode: PERMISSIVE")).await?;
+    let lab = permissive_sink().await?;
     lab.exec("sink", "sh").args(["-c", SHORTEN_TIMEOUT]).ok().await?;
 
     let listener = lab.network("sink")?.endpoint(([0, 0, 0, 0], 8080)).listen()?;
@@ -347,9 +345,7 @@ async fn client_that_closes_at_once_gets_a_reply_after_the_hosts_time_wait() -> 
     const DELAY: Duration = Duration::from_secs(3);
 
     require!(Namespaces, Binary("nft"));
-    let sink = Workload::new("sink").tag("kuma.io/protocol", "tcp").transparent().without_app();
-    let lab = Lab::namespaces(Topology::new().zone("solo", 1).workload("solo", sink)).await?;
-    lab.apply(&format!("{MTLS_MESH}    mode: PERMISSIVE")).await?;
+    let lab = permissive_sink().await?;
     lab.exec("sink", "sh").args(["-c", SHORTEN_TIMEOUT]).ok().await?;
     lab.cli_on("sink", "install transparent-proxy --proxy-user 5678 --no-persist").ok().await?;
 
@@ -389,6 +385,14 @@ async fn client_need_not_repeat_its_fin_without_mtls() -> Result<()> {
     lab.finish()
 }
 
+/// Starts a permissive mesh with the transparent TCP workload `sink`, whose application the caller provides.
+async fn permissive_sink() -> Result<Lab> {
+    let sink = Workload::new("sink").tag("kuma.io/protocol", "tcp").transparent().without_app();
+    let lab = Lab::namespaces(Topology::new().zone("solo", 1).workload("solo", sink)).await?;
+    lab.apply(&format!("{MTLS_MESH}    mode: PERMISSIVE")).await?;
+    Ok(lab)
+}
+
 /// Returns the first connection that sends a byte, which the agent's health checks do not.
 async fn accept_caller(listener: &tokio::net::TcpListener) -> Result<tokio::net::TcpStream> {
     loop {
@@ -404,9 +408,7 @@ async fn plaintext_client_can_send_and_close_at_once() -> Result<()> {
     const CLIENTS: usize = 20;
 
     require!(Namespaces, Binary("nft"));
-    let sink = Workload::new("sink").tag("kuma.io/protocol", "tcp").transparent().without_app();
-    let lab = Lab::namespaces(Topology::new().zone("solo", 1).workload("solo", sink)).await?;
-    lab.apply(&format!("{MTLS_MESH}    mode: PERMISSIVE")).await?;
+    let lab = permissive_sink().await?;
 
     let server = lab.network("sink")?.enter(|| TcpListener::bind("0.0.0.0:8080"))?;
     server.set_nonblocking(true)?;
