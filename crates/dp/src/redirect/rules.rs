@@ -764,6 +764,13 @@ impl Rules {
         }
         rules.push(format!("ip daddr {VIPS} meta l4proto tcp {reject}"));
 
+        // A segment that tracking rejects is not redirected. It finds no socket, and the answer would reset the client.
+        for (ip, version) in [("ip", 4), ("ip6", 6)] {
+            rules.push(format!(
+                "tcp flags & rst == rst ct state invalid {ip} saddr . tcp sport @inbounds{version} drop"
+            ));
+        }
+
         // A SYN cookie belongs to no socket, so it could come from any user's listener, unless the proxy holds the port.
         // A pod has no other users.
         if self.platform == Platform::Host {

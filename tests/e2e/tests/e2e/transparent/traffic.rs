@@ -385,6 +385,56 @@ async fn client_need_not_repeat_its_fin_without_mtls() -> Result<()> {
     lab.finish()
 }
 
+/// Connects to an address and a port, sends a segment far outside the window, and prints the reply to its next request.
+const SEND_STRAY_SEGMENT: &str = r#"
+import socket, struct, sys
+TCP_REPAIR, TCP_REPAIR_QUEUE, TCP_QUEUE_SEQ = 19, 20, 21
+server = (sys.argv[1], int(sys.argv[2]))
+connection = socket.create_connection(server, timeout=30)
+connection.sendall(b"hello")
+connection.recv(1)
+
+def sequence_number(queue):
+    connection.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR_QUEUE, queue)
+    return connection.getsockopt(socket.IPPROTO_TCP, TCP_QUEUE_SEQ) % 2**32
+
+connection.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+received, sent = sequence_number(1), sequence_number(2)
+connection.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, -1)
+
+address, port = connection.getsockname()
+header = struct.pack("!HHIIBBHHH", port, server[1], (sent + 2**30) % 2**32, received, 5 << 4, 0x10, 512, 0, 0)
+summed = socket.inet_aton(address) + socket.inet_aton(server[0]) + struct.pack("!HH", 6, 20) + header
+checksum = -sum(struct.unpack("!16H", summed)) % 0xFFFF
+segment = header[:16] + struct.pack("!H", checksum) + header[18:]
+socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_TCP).sendto(segment, (server[0], 0))
+
+connection.sendall(b"again")
+print(connection.recv(1).decode())
+"#;
+
+#[tokio::test]
+async fn segment_outside_the_window_resets_no_connection() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("python3"));
+    let lab = permissive_sink().await?;
+    let listener = lab.network("sink")?.endpoint(([0, 0, 0, 0], 8080)).listen()?;
+    let inbound = lab.endpoint("solo", "sink", 8080)?;
+    eventually("the inbound is healthy", || async { Ok(inbound.connect().await?) }).await?;
+
+    let serve = async {
+        let mut server = accept_caller(&listener).await?;
+        server.read_exact(&mut [0; 4]).await?;
+        server.write_all(b"1").await?;
+        server.read_exact(&mut [0; 5]).await?;
+        server.write_all(b"2").await?;
+        anyhow::Ok(server)
+    };
+    let address = lab.address("sink")?.to_string();
+    let client = lab.exec("solo", "python3").args(["-c", SEND_STRAY_SEGMENT, &address, "8080"]);
+    tokio::try_join!(client.prints("2"), serve)?;
+    lab.finish()
+}
+
 /// Starts a permissive mesh with the transparent TCP workload `sink`, whose application the caller provides.
 async fn permissive_sink() -> Result<Lab> {
     let sink = Workload::new("sink").tag("kuma.io/protocol", "tcp").transparent().without_app();
