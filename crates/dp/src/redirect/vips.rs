@@ -1,6 +1,7 @@
 //! The redirection of `--bind-outbounds`, which covers only the VIPs.
 //!
-//! The VIPs are not addresses of the host. Without the rules, no server can therefore answer in place of a service.
+//! The VIPs are not addresses of the host. Without the rules, a TCP server can therefore answer in place of a service
+//! only if it uses `IP_TRANSPARENT`.
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::io::Errno;

@@ -144,7 +144,7 @@ fn withdrawn_name_warning(before: &Snapshot, after: &Snapshot, key: &Key) -> Opt
     let effect = if old.servers().tls.is_some() {
         "are no longer encrypted by it"
     } else {
-        "fail if passthrough is restricted, until the caller has resolved it again"
+        "now follow the passthrough settings"
     };
     Some(format!(
         "calls to the own address of {key} through any transparent proxy {effect}: first change \

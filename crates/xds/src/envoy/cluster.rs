@@ -189,9 +189,9 @@ fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
             cluster.upstream_connection_options = None;
             (DiscoveryType::Static, Some(vec![(0, internal::endpoint(&plan.name))]))
         }
-        Discovery::HostName => {
+        Discovery::HostName(filter) => {
             cluster.lb_policy = pb::cluster::LbPolicy::ClusterProvided.into();
-            cluster.cluster_discovery_type = Some(forward_proxy::cluster_type());
+            cluster.cluster_discovery_type = Some(forward_proxy::cluster_type(filter));
             return;
         }
         Discovery::Servers(servers) => {

@@ -17,9 +17,12 @@ use envoy_types::pb::envoy::extensions::filters::common::set_filter_state::v3::f
 use envoy_types::pb::envoy::extensions::filters::network::set_filter_state::v3::Config;
 use envoy_types::pb::envoy::extensions::filters::network::sni_dynamic_forward_proxy::v3::FilterConfig;
 use envoy_types::pb::envoy::extensions::filters::network::sni_dynamic_forward_proxy::v3::filter_config::PortSpecifier;
+use envoy_types::pb::envoy::r#type::matcher::v3::AddressMatcher;
+use envoy_types::pb::xds::core::v3::CidrRange;
 
 use super::filter;
 use super::message::{pack, seconds, text_format, uint32};
+use crate::plan::AddressFilter;
 
 /// Envoy requires a default, which the original port always overrides.
 const DEFAULT_PORT: u32 = 443;
@@ -31,18 +34,41 @@ const UNUSED_SECS: i64 = 10;
 const MAX_DESTINATIONS: u32 = 16_384;
 
 /// The cluster and the filters share a cache only if they configure it alike.
-fn dns_cache() -> DnsCacheConfig {
-    message!(DnsCacheConfig {
+fn dns_cache(filter: &AddressFilter) -> DnsCacheConfig {
+    let unfiltered = message!(DnsCacheConfig {
         name: "passthrough".to_owned(),
         dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
         dns_refresh_rate: seconds(RETRY_SECS),
         host_ttl: seconds(UNUSED_SECS),
         max_hosts: uint32(MAX_DESTINATIONS),
+    });
+    let AddressFilter::Within(networks) = filter else { return unfiltered };
+
+    let mut ranges = Vec::new();
+    for network in networks.iter() {
+        ranges.push(message!(CidrRange {
+            address_prefix: network.network().to_string(),
+            prefix_len: uint32(network.prefix_len().into()),
+        }));
+    }
+    // Envoy discards the addresses that match.
+    let outside = message!(AddressMatcher { ranges, invert_match: true });
+    // It filters only after it has chosen the address family.
+    let family = if networks.iter().all(|network| network.addr().is_ipv6()) {
+        DnsLookupFamily::V6Only
+    } else {
+        DnsLookupFamily::V4Preferred
+    };
+    message!(DnsCacheConfig {
+        name: filter.cluster().to_string(),
+        dns_lookup_family: family.into(),
+        resolved_address_filter: Some(outside),
+        ..unfiltered
     })
 }
 
-pub(super) fn cluster_type() -> ClusterDiscoveryType {
-    let cache = ClusterImplementationSpecifier::DnsCacheConfig(dns_cache());
+pub(super) fn cluster_type(filter: &AddressFilter) -> ClusterDiscoveryType {
+    let cache = ClusterImplementationSpecifier::DnsCacheConfig(dns_cache(filter));
     let config = message!(ClusterConfig { cluster_implementation_specifier: Some(cache) });
     ClusterDiscoveryType::ClusterType(message!(CustomClusterType {
         name: "envoy.clusters.dynamic_forward_proxy".to_owned(),
@@ -51,7 +77,7 @@ pub(super) fn cluster_type() -> ClusterDiscoveryType {
 }
 
 /// Returns the filters that precede the TCP proxy, and resolve `host` for it.
-pub(super) fn filters(host: &str) -> [Filter; 2] {
+pub(super) fn filters(host: &str, addresses: &AddressFilter) -> [Filter; 2] {
     let state = |key: &str, format: &str| {
         message!(FilterStateValue {
             key: Some(Key::ObjectKey(key.to_owned())),
@@ -65,7 +91,7 @@ pub(super) fn filters(host: &str) -> [Filter; 2] {
     let destination = message!(Config { on_new_connection });
 
     let lookup = message!(FilterConfig {
-        dns_cache_config: Some(dns_cache()),
+        dns_cache_config: Some(dns_cache(addresses)),
         port_specifier: Some(PortSpecifier::PortValue(DEFAULT_PORT)),
     });
     [

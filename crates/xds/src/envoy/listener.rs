@@ -131,7 +131,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
         Handler::Redirected(unmatched) => {
             let clusters =
                 unmatched.allowed.iter().map(|(_, cluster)| cluster).chain(&unmatched.others);
-            let by_name = unmatched.resolves_names().then(|| names::PASSTHROUGH_BY_NAME.into());
+            let by_name = unmatched.address_filters().into_iter().map(|filter| filter.cluster());
             let pods = (!unmatched.pods.is_empty()).then(|| names::PODS_CLUSTER.into());
             let refs = References::clusters(clusters.cloned().chain(by_name).chain(pods));
             let listener = passthrough::listener(listener(plan, |_| Vec::new()), plan, unmatched);

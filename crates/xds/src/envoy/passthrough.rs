@@ -27,7 +27,9 @@ use super::matcher::{first_of, is, predicate, select};
 use super::message::{boolean, cidr, inline_text, pack, seconds};
 use super::{failures, filter, forward_proxy, http, internal};
 use crate::names;
-use crate::plan::{Direction, ListenerPlan, Refusal, Unmatched, VipAction, VipMatch, VipRule};
+use crate::plan::{
+    AddressFilter, Direction, ListenerPlan, Refusal, Unmatched, VipAction, VipMatch, VipRule,
+};
 use crate::proxy::ListenerRevision;
 
 /// A client that waits for its server's greeting is delayed by this on an inspected port.
@@ -72,7 +74,7 @@ pub(super) fn listener(
         let chain = match action {
             VipAction::Refuse => tcp_chain(&Err(Refusal::NotReachable)),
             VipAction::Inspect => tcp_chain(&unmatched.others),
-            VipAction::Resolve(name) => resolving_chain(name),
+            VipAction::Resolve { name, filter } => resolving_chain(name, filter),
         };
         let mut all = vec![is_within(vec![cidr((*address).into(), 32)])];
         match matches {
@@ -224,10 +226,10 @@ pub(super) fn tcp_chain(to: &Result<Arc<str>, Refusal>) -> pb::FilterChain {
     })
 }
 
-fn resolving_chain(name: &str) -> pb::FilterChain {
-    let mut chain = tcp_chain(&Ok(names::PASSTHROUGH_BY_NAME.into()));
+fn resolving_chain(name: &str, filter: &AddressFilter) -> pb::FilterChain {
+    let mut chain = tcp_chain(&Ok(filter.cluster()));
     chain.name = format!("{}:{name}", chain.name);
-    chain.filters.splice(..0, forward_proxy::filters(name));
+    chain.filters.splice(..0, forward_proxy::filters(name, filter));
     chain
 }
 

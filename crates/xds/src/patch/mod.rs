@@ -209,9 +209,9 @@ fn subjects(plan: &ProxyPlan) -> HashMap<(ResourceType, Arc<str>), Subject<'_>> 
             Discovery::OriginalDestination if cluster.name.starts_with("direct_access") => {
                 ("direct-access", Vec::new())
             }
-            Discovery::OriginalDestination | Discovery::InternalListener | Discovery::HostName => {
-                ("transparent", Vec::new())
-            }
+            Discovery::OriginalDestination
+            | Discovery::InternalListener
+            | Discovery::HostName(_) => ("transparent", Vec::new()),
             Discovery::Static((_, port)) if cluster.stat_name.starts_with("localhost_") => {
                 ("inbound", vec![format!("localhost:{port}"), cluster.stat_name.clone()])
             }

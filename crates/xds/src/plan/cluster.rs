@@ -81,7 +81,7 @@ pub(crate) enum Discovery {
     /// The internal listener with the cluster's name.
     InternalListener,
     /// The host name and port that a connection's filter chain selects.
-    HostName,
+    HostName(super::AddressFilter),
 }
 
 /// The HTTP version of a cluster's requests.

@@ -41,9 +41,9 @@ pub use inspect::{InboundInspection, Inspection, OutboundInspection};
 pub(crate) use logs::log_size;
 pub(crate) use outbound::{BoundOutbound, Discarded, Outbound};
 pub(crate) use resources::{
-    Address, Authorization, Availability, Direction, EgressChain, FilterKind, FilterPlan, Handler,
-    HostnamePlan, HttpPlan, InboundFallback, ListenerPlan, Refusal, RouteAccess, RouteTable,
-    SniPattern, Unmatched, UnmeshedAccess, VipAction, VipMatch, VipRule,
+    Address, AddressFilter, Authorization, Availability, Direction, EgressChain, FilterKind,
+    FilterPlan, Handler, HostnamePlan, HttpPlan, InboundFallback, ListenerPlan, Refusal,
+    RouteAccess, RouteTable, SniPattern, Unmatched, UnmeshedAccess, VipAction, VipMatch, VipRule,
 };
 pub(crate) use whole::WholeProxy;
 

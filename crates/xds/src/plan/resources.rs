@@ -10,9 +10,11 @@ use higuma_policy::plan::{
     Access, AccessLog, Client, ConnectionSettings, HeaderUpdate, PassthroughMatch,
     PassthroughProtocol, Rate, RequestLimit, RoutePlan, TlsParams, Tracing,
 };
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::cache::Shared;
+use crate::config::digest;
 use crate::names;
 use crate::proxy::{ListenerRevision, Proxy};
 use crate::world::{Fallback, IpsByPorts, MeshWorld, PodsByPorts};
@@ -282,9 +284,15 @@ impl Unmatched {
         }
     }
 
-    /// Returns whether it needs the cluster [`names::PASSTHROUGH_BY_NAME`].
-    pub(crate) fn resolves_names(&self) -> bool {
-        self.vips.iter().any(|rule| matches!(rule.action, VipAction::Resolve(_)))
+    /// Returns the distinct filters of the rules that resolve a host name. Each needs a cluster.
+    pub(crate) fn address_filters(&self) -> BTreeSet<&AddressFilter> {
+        let mut filters = BTreeSet::new();
+        for rule in &self.vips {
+            if let VipAction::Resolve { filter, .. } = &rule.action {
+                filters.insert(filter);
+            }
+        }
+        filters
     }
 
     /// Returns whether a match depends on the first bytes that the client sends.
@@ -313,8 +321,31 @@ pub(crate) enum VipAction {
     Refuse,
     /// Treats it like a connection to any other address.
     Inspect,
-    /// Passes it through to the same port of this host name.
-    Resolve(Arc<str>),
+    /// Passes it through to the same port of a host name.
+    Resolve {
+        name: Arc<str>,
+        filter: AddressFilter,
+    },
+}
+
+/// The addresses of a host name to which a connection may go.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum AddressFilter {
+    Any,
+    /// Those in one of these networks, which are sorted.
+    Within(Arc<[IpNet]>),
+}
+
+impl AddressFilter {
+    /// Returns the name of the cluster that connects to these addresses.
+    pub(crate) fn cluster(&self) -> Arc<str> {
+        let Self::Within(networks) = self else {
+            return names::PASSTHROUGH_BY_NAME.into();
+        };
+        let networks = Vec::from_iter(networks.iter().map(IpNet::to_string));
+        let digest = digest(networks.join(",").as_bytes());
+        format!("{}:{digest}", names::PASSTHROUGH_BY_NAME).into()
+    }
 }
 
 /// The reason a redirected connection is closed.

@@ -154,6 +154,8 @@ async fn other_ports_of_an_external_service_follow_the_passthrough_settings() ->
         assert_refused(&lab, "web", "a.example.test:7003").await?;
     }
 
+    check_matches_of_the_real_address(&lab, host).await?;
+
     let matches = json!([{"type": "Domain", "value": "*.example.test", "protocol": "tls"}]);
     let spec = json!({"default": {"appendMatch": matches}});
     lab.apply(&json!({"type": "MeshPassthrough", "name": "a", "spec": spec}).to_string()).await?;
@@ -167,9 +169,41 @@ async fn other_ports_of_an_external_service_follow_the_passthrough_settings() ->
 
     check_servers_with_roles(&lab, host).await?;
     check_withdrawn_name(&lab, host).await?;
-    check_withdrawal_under_load(&lab).await?;
+    check_withdrawal_under_load(&lab, "d.example.test").await?;
+    lab.apply(&tcp_passthrough(host, &[7001])).await?;
+    check_withdrawal_under_load(&lab, "e.example.test").await?;
     check_host_without_dns_redirection(&lab, host).await?;
     lab.finish()
+}
+
+/// A match for an address applies to the VIP of a name that resolves to it, and to no other.
+async fn check_matches_of_the_real_address(lab: &Lab, host: Ipv4Addr) -> Result<()> {
+    for protocol in ["tcp", "http"] {
+        let matches = json!([
+            {"type": "IP", "value": host, "port": 7001, "protocol": protocol},
+            {"type": "IP", "value": host, "port": 7002, "protocol": protocol},
+            {"type": "CIDR", "value": "192.0.2.0/24", "port": 7003, "protocol": protocol},
+        ]);
+        let spec = json!({"default": {"appendMatch": matches}});
+        lab.apply(&json!({"type": "MeshPassthrough", "name": "a", "spec": spec}).to_string())
+            .await?;
+
+        assert_eq!(instance(lab, "web", "a.example.test:7002").await?, "7002");
+        assert_refused(lab, "web", "a.example.test:7003").await?;
+        assert_refused(lab, "web", "b.example.test:7001").await?;
+    }
+
+    // A match for all ports of another network hides neither a domain nor an inspected port.
+    let matches = json!([
+        {"type": "CIDR", "value": "192.0.2.0/24", "protocol": "tcp"},
+        {"type": "Domain", "value": "a.example.test", "port": 7002, "protocol": "http"},
+        {"type": "IP", "value": host, "port": 7003, "protocol": "http"},
+    ]);
+    let spec = json!({"default": {"appendMatch": matches}});
+    lab.apply(&json!({"type": "MeshPassthrough", "name": "a", "spec": spec}).to_string()).await?;
+    assert_eq!(instance(lab, "web", "a.example.test:7002").await?, "7002");
+    assert_eq!(instance(lab, "web", "a.example.test:7003").await?, "7003");
+    Ok(())
 }
 
 /// A client that has cached the VIP of a deleted ExternalService still reaches its server.
@@ -185,21 +219,20 @@ async fn check_withdrawn_name(lab: &Lab, host: Ipv4Addr) -> Result<()> {
 }
 
 /// Neither the declaration of an HTTP server nor the withdrawal of its name changes what its clients get.
-async fn check_withdrawal_under_load(lab: &Lab) -> Result<()> {
-    const SERVER: &str = "d.example.test:7001";
-
+async fn check_withdrawal_under_load(lab: &Lab, name: &str) -> Result<()> {
+    let server = format!("{name}:7001");
     let tags = json!({"kuma.io/service": "third", "kuma.io/protocol": "http"});
-    let networking = json!({"address": SERVER});
+    let networking = json!({"address": server});
     let mut external =
         json!({"type": "ExternalService", "name": "third", "networking": networking, "tags": tags});
     lab.apply(&external.to_string()).await?;
 
-    let response = curl(lab, "web", &format!("{SERVER}/?headers")).ok().await?;
+    let response = curl(lab, "web", &format!("{server}/?headers")).ok().await?;
     let response: Value = serde_json::from_str(&response.stdout)?;
     ensure!(response["headers"]["x-request-id"].is_string(), "no proxy has parsed it: {response}");
-    assert_eq!(response["headers"]["host"], SERVER);
+    assert_eq!(response["headers"]["host"], server);
 
-    let cached = format!("{}:7001", resolve(lab, "web", "d.example.test").await?);
+    let cached = format!("{}:7001", resolve(lab, "web", name).await?);
     let keep_calling = async {
         loop {
             instance(lab, "web", &cached).await?;
@@ -240,7 +273,6 @@ async fn check_host_without_dns_redirection(lab: &Lab, host: Ipv4Addr) -> Result
 
     let cached = resolve(lab, "web", NAME).await?;
     ensure!(cached != host);
-    lab.apply(&tcp_passthrough(host, &[7001])).await?;
     let install = "install transparent-proxy --proxy-user 5678 --no-persist --no-dns";
     lab.cli_on("web", install).ok().await?;
 
