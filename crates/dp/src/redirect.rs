@@ -96,6 +96,7 @@ impl InstallArgs {
         let ports = self.exclude_inbound_ports.iter().copied();
         let users = self.exclude_users.iter().map(|user| host::uid(user));
         let is_local = |server: &SocketAddr| is_own_address(server.ip());
+        let has_local_resolver = dns::configured_resolver().servers.iter().any(is_local);
         Ok(Rules {
             platform: if self.await_sidecar { Platform::Pod } else { Platform::Host },
             proxy_uid,
@@ -103,7 +104,8 @@ impl InstallArgs {
             inbound_port: inbound,
             outbound_port: outbound,
             dns_port: self.dns_port,
-            dns: match dns::configured_resolver().servers.iter().any(is_local) {
+            has_local_resolver,
+            dns: match has_local_resolver {
                 _ if self.no_dns => DnsCapture::None,
                 true => DnsCapture::Local,
                 false => DnsCapture::All,

@@ -591,7 +591,7 @@ fn skipped(propagation: &Propagation) -> Vec<Finding> {
             if resource.r#type == SkippedResource::NAMESPACE {
                 let message =
                     format!("namespace {} of zone {name}: {}", resource.name, resource.reason);
-                let fix = "restart its pods, but first resolve any excess of a quota and any conflict of ports";
+                let fix = "resolve what it names, and then restart the pods that lack a sidecar as the Kubernetes guide describes";
                 findings.push(finding(Status::Warning, message, fix));
                 continue;
             }

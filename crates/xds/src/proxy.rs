@@ -112,6 +112,11 @@ impl HostPolicy {
 }
 
 impl Proxy {
+    /// Returns whether its listeners may use the features of Envoy 1.40, the first version that checks handshakes.
+    pub(crate) fn has_envoy_1_40(&self) -> bool {
+        self.revision >= ListenerRevision::V2 && self.enforcement.checks_handshake()
+    }
+
     /// Describes the proxy of a resource that uses no optional feature of its host.
     pub fn new(key: Key, zone: Arc<str>) -> Self {
         let kind = ProxyKind::of(key.kind());

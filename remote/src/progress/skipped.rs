@@ -86,17 +86,25 @@ pub(super) fn describe_objects(role: &Role, objects: Vec<RejectedObject>) -> Vec
     skipped
 }
 
-/// Describes the namespaces that do not fit into the mesh.
+/// Describes the namespaces that do not fit into the mesh, each once with all its reasons.
 pub(super) fn describe_namespaces(role: &Role, namespaces: Vec<NamespaceWarning>) -> Vec<Skipped> {
-    let describe = |NamespaceWarning { name, reason }| Skipped {
-        r#type: SkippedResource::NAMESPACE.to_owned(),
-        name: name.to_string(),
-        zone: owning_zone(role).to_owned(),
-        namespace: name.to_string(),
-        reason,
-        ..Skipped::default()
-    };
-    namespaces.into_iter().map(describe).collect()
+    let mut reasons_by_name = BTreeMap::<String, Vec<String>>::new();
+    for NamespaceWarning { name, reason } in namespaces {
+        reasons_by_name.entry(name.to_string()).or_default().push(reason);
+    }
+
+    let mut described = Vec::new();
+    for (name, reasons) in reasons_by_name {
+        described.push(Skipped {
+            r#type: SkippedResource::NAMESPACE.to_owned(),
+            name: name.clone(),
+            zone: owning_zone(role).to_owned(),
+            namespace: name,
+            reason: reasons.join("; also, "),
+            ..Skipped::default()
+        });
+    }
+    described
 }
 
 /// Returns the zone that owns a cluster's objects, which is empty unless there is a global control plane.

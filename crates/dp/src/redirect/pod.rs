@@ -146,6 +146,7 @@ impl PodRules {
             outbound_port,
             dns_port,
             dns,
+            has_local_resolver: settings.local_resolver,
             inbound,
             outbound,
             excluded_uids,

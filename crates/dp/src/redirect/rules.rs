@@ -117,6 +117,8 @@ pub(super) struct Rules {
     pub(super) outbound_port: u16,
     pub(super) dns_port: u16,
     pub(super) dns: DnsCapture,
+    /// Whether a resolver runs on this host, even if its queries are not captured.
+    pub(super) has_local_resolver: bool,
     pub(super) inbound: Exclusions,
     pub(super) outbound: Exclusions,
     pub(super) excluded_uids: BTreeSet<u32>,
@@ -713,7 +715,7 @@ impl Rules {
         rules.extend(self.outbound.networks("daddr"));
         if self.dns == DnsCapture::All {
             rules.push("ip6 daddr @resolvers6 tcp dport 53 return".to_owned());
-        } else if self.dns == DnsCapture::Local {
+        } else if self.has_local_resolver {
             // The resolver must work before the proxy does, also if it forwards over TLS.
             rules.push("tcp dport { 53, 853 } return".to_owned());
         } else {

@@ -29,7 +29,8 @@ const DEFAULT_PORT: u32 = 443;
 /// How long a failed lookup is remembered. The default is a minute.
 const RETRY_SECS: i64 = 5;
 /// Each name and port takes an entry, which Envoy keeps resolving until it has been unused for this long.
-const UNUSED_SECS: i64 = 10;
+/// Together with [`RETRY_SECS`], it is less than the 10 s for which [`expiring_host`] leaves an entry unused.
+const UNUSED_SECS: i64 = 2;
 /// Connections to further ones fail. The default of 1,024 is less than a port scan takes.
 const MAX_DESTINATIONS: u32 = 16_384;
 
@@ -76,7 +77,17 @@ pub(super) fn cluster_type(filter: &AddressFilter) -> ClusterDiscoveryType {
     }))
 }
 
-/// Returns the filters that precede the TCP proxy, and resolve `host` for it.
+/// Returns a format string for the host name `name` that changes its case every 10 s.
+///
+/// Envoy keeps the last address of a cache entry while it is in use, even if the name no longer exists or has only
+/// addresses that are not allowed. Each spelling has its own entry, which expires during the other's turn.
+pub(super) fn expiring_host(name: &str) -> String {
+    let lower = name.to_ascii_lowercase();
+    let upper = name.to_ascii_uppercase();
+    format!("%CEL(request.time.getSeconds() / 10 in [0, 2, 4] ? '{lower}' : '{upper}')%")
+}
+
+/// Returns the filters that precede the TCP proxy, and resolve the format string `host` for it.
 pub(super) fn filters(host: &str, addresses: &AddressFilter) -> [Filter; 2] {
     let state = |key: &str, format: &str| {
         message!(FilterStateValue {

@@ -36,8 +36,6 @@ use crate::proxy::ListenerRevision;
 const INSPECTION_TIMEOUT_SECS: i64 = 1;
 /// An internal listener refuses such a client anyway, so it can wait longer for a slow one.
 const INTERNAL_INSPECTION_TIMEOUT_SECS: i64 = 5;
-/// Never inspected for a match without a port: FTP, SSH, SMTP, POP3, IMAP, MySQL and NATS.
-const SERVER_FIRST_PORTS: [u16; 8] = [21, 22, 25, 110, 143, 587, 3306, 4222];
 
 type Allowed = (PassthroughMatch, Arc<str>);
 
@@ -70,11 +68,20 @@ pub(super) fn listener(
             chains.push(chain);
         }
     };
-    for VipRule { address, matches, action } in &unmatched.vips {
+    let allowed_chain = |entry: &PassthroughMatch, cluster: &Arc<str>| match &entry.host {
+        Host::Name(_) if entry.protocol.is_http() => {
+            http_chain(entry.port, &unmatched.allowed, plan.revision)
+        }
+        _ => {
+            message!(pb::FilterChain { name: chain_name(entry), ..tcp_chain(&Ok(cluster.clone())) })
+        }
+    };
+    for VipRule { address, matches, action, .. } in &unmatched.vips {
         let chain = match action {
             VipAction::Refuse => tcp_chain(&Err(Refusal::NotReachable)),
             VipAction::Inspect => tcp_chain(&unmatched.others),
-            VipAction::Resolve { name, filter } => resolving_chain(name, filter),
+            VipAction::Resolve { name, filter } => resolving_chain(name, filter, plan),
+            VipAction::Forward { entry, cluster } => allowed_chain(entry, cluster),
         };
         let mut all = vec![is_within(vec![cidr((*address).into(), 32)])];
         match matches {
@@ -109,16 +116,7 @@ pub(super) fn listener(
     let mut allowed: Vec<_> = unmatched.allowed.iter().collect();
     allowed.sort_by_key(|(entry, _)| (matches!(entry.host, Host::Name(_)), entry.port.is_none()));
     for (entry, cluster) in allowed {
-        let chain = match &entry.host {
-            Host::Name(_) if entry.protocol.is_http() => {
-                http_chain(entry.port, &unmatched.allowed, plan.revision)
-            }
-            _ => message!(pb::FilterChain {
-                name: chain_name(entry),
-                ..tcp_chain(&Ok(cluster.clone()))
-            }),
-        };
-        add(conditions(entry), chain);
+        add(conditions(entry), allowed_chain(entry, cluster));
     }
     if plan.separates_clients {
         for chain in &mut chains {
@@ -226,10 +224,12 @@ pub(super) fn tcp_chain(to: &Result<Arc<str>, Refusal>) -> pb::FilterChain {
     })
 }
 
-fn resolving_chain(name: &str, filter: &AddressFilter) -> pb::FilterChain {
+fn resolving_chain(name: &str, filter: &AddressFilter, plan: &ListenerPlan) -> pb::FilterChain {
+    let host =
+        if plan.expires_addresses { forward_proxy::expiring_host(name) } else { name.to_owned() };
     let mut chain = tcp_chain(&Ok(filter.cluster()));
     chain.name = format!("{}:{name}", chain.name);
-    chain.filters.splice(..0, forward_proxy::filters(name, filter));
+    chain.filters.splice(..0, forward_proxy::filters(&host, filter));
     chain
 }
 
@@ -329,6 +329,6 @@ fn uninspected_ports(allowed: &[Allowed]) -> pb::ListenerFilterChainMatchPredica
         return rule(Rule::NotMatch(Box::new(any_of(ports))));
     }
 
-    let skipped = opaque.iter().filter_map(|entry| entry.port).chain(SERVER_FIRST_PORTS);
+    let skipped = opaque.iter().filter_map(|entry| entry.port).chain(Unmatched::SERVER_FIRST_PORTS);
     any_of(skipped.filter(|port| !ports.contains(port)).chain([0]).collect())
 }

@@ -44,6 +44,7 @@ pub(crate) use resources::{
     Address, AddressFilter, Authorization, Availability, Direction, EgressChain, FilterKind,
     FilterPlan, Handler, HostnamePlan, HttpPlan, InboundFallback, ListenerPlan, Refusal,
     RouteAccess, RouteTable, SniPattern, Unmatched, UnmeshedAccess, VipAction, VipMatch, VipRule,
+    VipStage,
 };
 pub(crate) use whole::WholeProxy;
 

@@ -9,69 +9,35 @@ use ipnet::IpNet;
 
 use super::{
     Address, AddressFilter, ClusterPlan, Direction, Discovery, Handler, ListenerPlan, Sidecar,
-    Unmatched, VipAction, VipMatch, VipRule,
+    Unmatched, VipAction, VipMatch, VipRule, VipStage,
 };
 use crate::names;
 use crate::proxy::ListenerRevision;
 use crate::world::InterceptedName;
 
-/// The filter chains of each host name repeat the allowed networks. This bounds their sum for one proxy.
+/// The rules of each host name repeat the allowed networks. This bounds their sum for one proxy.
 const MAX_REPEATED_NETWORKS: usize = 32_768;
-/// A filter chain and its rule take about as many bytes as this many networks.
-const NETWORKS_PER_CHAIN: usize = 32;
-/// The ports on which a `Domain` without a port has precedence over the matches for networks.
-const WEB_PORTS: [u16; 2] = [80, 443];
-
-/// What a connection must have, apart from its address, for an `IP` or `CIDR` match to apply.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Traffic {
-    port: Option<u16>,
-    protocol: PassthroughProtocol,
-}
-
-impl Traffic {
-    /// Protocols that the listener cannot tell apart become one.
-    fn of(entry: &PassthroughMatch) -> Self {
-        let protocol = match entry.protocol {
-            PassthroughProtocol::Tcp | PassthroughProtocol::Mysql => PassthroughProtocol::Tcp,
-            PassthroughProtocol::Tls => PassthroughProtocol::Tls,
-            PassthroughProtocol::Http | PassthroughProtocol::Http2 | PassthroughProtocol::Grpc => {
-                PassthroughProtocol::Http
-            }
-        };
-        Self { port: entry.port, protocol }
-    }
-
-    fn needs_inspection(self) -> bool {
-        self.protocol != PassthroughProtocol::Tcp
-    }
-
-    /// Returns this and the kinds of traffic that include it.
-    fn supersets(self) -> [Self; 4] {
-        let any_protocol = Self { protocol: PassthroughProtocol::Tcp, ..self };
-        [self, Self { port: None, ..self }, any_protocol, Self { port: None, ..any_protocol }]
-    }
-}
-
-/// All networks to which one kind of traffic is allowed.
-struct AllowedNetworks {
-    traffic: Traffic,
-    networks: Arc<[IpNet]>,
-}
+/// A rule and its filter chain take about as many bytes as this many networks.
+const NETWORKS_PER_RULE: usize = 32;
 
 impl Sidecar<'_> {
     /// Keeps the other ports of each ExternalService's host name open, as far as passthrough allows them.
     pub(super) fn add_vip_rules(&mut self, unmatched: &mut Unmatched) {
-        let names = self.world.intercepted_names(self.proxy.key.mesh());
-        if names.is_empty() {
-            return;
-        }
+        // An earlier Envoy would ignore the address filter, and connect to any address.
+        let entries = unmatched.allowed.iter().filter(|_| self.proxy.has_envoy_1_40());
+        let mut networks = AllowedNetworks::new(entries.map(|(entry, _)| entry));
 
-        let networks = self.allowed_networks(unmatched, names.len());
-        for name in names {
+        for name in self.world.intercepted_names(self.proxy.key.mesh()) {
             higuma_meter::charge(unmatched.allowed.len());
-            let rules = vip_rules(&name, unmatched, &networks);
+            let rules = vip_rules(&name, unmatched, &mut networks);
             unmatched.vips.extend(rules);
+        }
+        if let Some(name) = networks.first_omitted {
+            self.report(format!(
+                "the IP and CIDR matches of its MeshPassthrough do not apply to {name} and later host \
+                 names of ExternalServices, because there are too many of both: merge the matches, or \
+                 set disableHostDNSEntry"
+            ));
         }
 
         for filter in unmatched.address_filters() {
@@ -81,54 +47,6 @@ impl Sidecar<'_> {
             };
             self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
         }
-    }
-
-    /// Groups the `IP` and `CIDR` matches, as far as each of `name_count` host names can repeat them.
-    fn allowed_networks(
-        &mut self,
-        unmatched: &Unmatched,
-        name_count: usize,
-    ) -> Vec<AllowedNetworks> {
-        // An Envoy before 1.40 would ignore the filter, and connect to any address.
-        let filters_addresses = self.proxy.revision >= ListenerRevision::V2
-            && self.proxy.enforcement.checks_handshake();
-        if !filters_addresses {
-            return Vec::new();
-        }
-
-        let mut kinds = Vec::new();
-        let mut networks_by_traffic = HashMap::<Traffic, Vec<IpNet>>::new();
-        for (entry, _) in &unmatched.allowed {
-            let Host::Network(network) = entry.host else { continue };
-            let traffic = Traffic::of(entry);
-            let networks = networks_by_traffic.entry(traffic).or_default();
-            if networks.is_empty() {
-                kinds.push(traffic);
-            }
-            networks.push(network);
-        }
-
-        let mut groups = Vec::new();
-        let mut size_per_name = 0;
-        for traffic in kinds {
-            let mut networks = BTreeSet::new();
-            for superset in traffic.supersets() {
-                networks.extend(networks_by_traffic.get(&superset).into_iter().flatten());
-            }
-            higuma_meter::charge(networks.len());
-
-            size_per_name += NETWORKS_PER_CHAIN + networks.len();
-            if size_per_name * name_count > MAX_REPEATED_NETWORKS {
-                self.report(format!(
-                    "some IP and CIDR matches of its MeshPassthrough do not apply to the {name_count} \
-                     host names of ExternalServices, because there are too many of both: merge the \
-                     matches, or set disableHostDNSEntry"
-                ));
-                break;
-            }
-            groups.push(AllowedNetworks { traffic, networks: networks.into_iter().collect() });
-        }
-        groups
     }
 
     /// Moves the matches that need inspection to an internal listener. Returns what remains for the one at `address`.
@@ -153,10 +71,7 @@ impl Sidecar<'_> {
         self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
 
         let others = std::mem::replace(&mut all.others, Ok(name));
-        let vips = all.vips.extract_if(.., |rule| match &rule.matches {
-            VipMatch::Passthrough(entry) => Unmatched::needs_inspection(entry),
-            VipMatch::Any | VipMatch::Port(_) => false,
-        });
+        let vips = all.vips.extract_if(.., |rule| rule.stage == VipStage::Inspected);
         let inspected = Unmatched { vips: vips.collect(), allowed, ..Unmatched::new(others) };
         let handler = Handler::Redirected(inspected);
         let listener = ListenerPlan {
@@ -171,92 +86,195 @@ impl Sidecar<'_> {
 fn vip_rules(
     name: &InterceptedName,
     unmatched: &Unmatched,
-    networks: &[AllowedNetworks],
+    networks: &mut AllowedNetworks,
 ) -> Vec<VipRule> {
-    let rule = |matches, action| VipRule { address: name.address, matches, action };
+    let rule = |stage, matches, action| VipRule { address: name.address, matches, action, stage };
     let resolve = || VipAction::Resolve { name: name.name.clone(), filter: AddressFilter::Any };
 
-    let entries = unmatched.allowed.iter().map(|(entry, _)| entry);
-    let domains = Vec::from_iter(entries.filter(|entry| host_matches(&entry.host, &name.name)));
-    if domains.is_empty() && networks.is_empty() && unmatched.others.is_err() {
+    let mut domains = Vec::new();
+    for (entry, _) in &unmatched.allowed {
+        if host_matches(&entry.host, &name.name) {
+            domains.push(entry);
+        }
+    }
+    let network_rules = networks.rules(name, &domains);
+    if domains.is_empty() && network_rules.is_empty() && unmatched.others.is_err() {
         return Vec::new();
     }
 
     // A declared port has no listener only if the proxy may not call it.
     let mut rules = Vec::new();
     for port in &name.ports {
-        rules.push(rule(VipMatch::Port(*port), VipAction::Refuse));
+        rules.push(rule(VipStage::Accepted, VipMatch::Port(*port), VipAction::Refuse));
     }
     if unmatched.others.is_ok() {
-        rules.push(rule(VipMatch::Any, resolve()));
+        rules.push(rule(VipStage::Accepted, VipMatch::Any, resolve()));
         return rules;
     }
 
-    for &entry in &domains {
+    for (entry, cluster) in &unmatched.allowed {
+        if !host_matches(&entry.host, &name.name) {
+            continue;
+        }
+
         // The cluster of any other match would connect to the VIP.
         let has_own_lookup =
             entry.port.is_some() && entry.host == Host::Name(name.name.to_string());
+        let matches = VipMatch::Passthrough(entry.clone());
         if !has_own_lookup {
-            rules.push(rule(VipMatch::Passthrough(entry.clone()), resolve()));
+            rules.push(rule(VipStage::Inspected, matches, resolve()));
+        } else if !network_rules.is_empty() {
+            let action = VipAction::Forward { entry: entry.clone(), cluster: cluster.clone() };
+            rules.push(rule(VipStage::Inspected, matches, action));
         }
     }
-    rules.extend(network_rules(name, &domains, networks));
-    rules.push(rule(VipMatch::Any, VipAction::Inspect));
+    rules.extend(network_rules);
+    rules.push(rule(VipStage::Accepted, VipMatch::Any, VipAction::Inspect));
     rules
 }
 
-/// Returns the rules that connect to the real address of `name` if it is in an allowed network.
+/// What a connection must have, apart from its address, for an `IP` or `CIDR` match to apply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct Traffic {
+    port: Option<u16>,
+    /// `Tcp`, `Tls` or `Http`. A listener tells no others apart.
+    protocol: PassthroughProtocol,
+}
+
+/// The `IP` and `CIDR` matches of one proxy, which also apply to the real address behind a VIP.
 ///
-/// Envoy selects a rule before it resolves the name, and cannot try another. So no rule may take a connection that one
-/// of `domains` allows, and a rule without a port comes last.
-fn network_rules(
-    name: &InterceptedName,
-    domains: &[&PassthroughMatch],
-    networks: &[AllowedNetworks],
-) -> Vec<VipRule> {
-    let rule = |matches, action| VipRule { address: name.address, matches, action };
-    let resolve = |group: &AllowedNetworks| {
-        let Traffic { port, protocol } = group.traffic;
-        let host = Host::Network(IpAddr::from(name.address).into());
-        let filter = AddressFilter::Within(group.networks.clone());
-        rule(
-            VipMatch::Passthrough(PassthroughMatch { host, port, protocol }),
-            VipAction::Resolve { name: name.name.clone(), filter },
-        )
-    };
+/// Envoy selects a rule before it resolves the name, and cannot try another. So each rule lists the networks of all
+/// matches that allow its connections.
+#[derive(Default)]
+struct AllowedNetworks {
+    by_traffic: HashMap<Traffic, Vec<IpNet>>,
+    /// The ports of the matches for MySQL, whose server speaks first.
+    mysql_ports: BTreeSet<u16>,
+    /// The size of the rules so far, in the unit of [`MAX_REPEATED_NETWORKS`].
+    size: usize,
+    /// The first host name for whose rules there was no room.
+    first_omitted: Option<Arc<str>>,
+}
 
-    let mut domain_ports = BTreeSet::new();
-    for domain in domains {
-        match domain.port {
-            Some(port) => domain_ports.extend([port]),
-            None => domain_ports.extend(WEB_PORTS),
+impl AllowedNetworks {
+    fn new<'a>(entries: impl Iterator<Item = &'a PassthroughMatch>) -> Self {
+        let mut allowed = Self::default();
+        for entry in entries {
+            let Host::Network(network) = entry.host else { continue };
+            let protocol = match entry.protocol {
+                PassthroughProtocol::Mysql => {
+                    allowed.mysql_ports.extend(entry.port);
+                    PassthroughProtocol::Tcp
+                }
+                protocol if protocol.is_http() => PassthroughProtocol::Http,
+                protocol => protocol,
+            };
+            let traffic = Traffic { port: entry.port, protocol };
+            allowed.by_traffic.entry(traffic).or_default().push(network);
         }
+        allowed
     }
 
-    let mut rules = Vec::new();
-    let mut inspected_ports = domain_ports.clone();
-    for group in networks {
-        let Some(port) = group.traffic.port else { continue };
-        if domain_ports.contains(&port) || name.ports.contains(&port) {
-            continue;
-        }
-        rules.push(resolve(group));
-        if group.traffic.needs_inspection() {
-            inspected_ports.insert(port);
-        }
-    }
-
-    for group in networks.iter().filter(|group| group.traffic.port.is_none()) {
-        if !group.traffic.needs_inspection() {
-            for port in &inspected_ports {
-                rules.push(rule(VipMatch::Port(*port), VipAction::Inspect));
+    /// Returns the networks of all matches that allow this traffic.
+    fn networks(&self, traffic: Traffic) -> BTreeSet<IpNet> {
+        let mut networks = BTreeSet::new();
+        for port in [traffic.port, None] {
+            for protocol in [traffic.protocol, PassthroughProtocol::Tcp] {
+                let listed = self.by_traffic.get(&Traffic { port, protocol });
+                networks.extend(listed.into_iter().flatten());
             }
-            rules.push(resolve(group));
-        } else if domains.is_empty() {
-            rules.push(resolve(group));
         }
+        higuma_meter::charge(networks.len());
+        networks
     }
-    rules
+
+    /// Returns the rules for the VIP of `name`, which must follow those of the `domains` that match it.
+    fn rules(&mut self, name: &InterceptedName, domains: &[&PassthroughMatch]) -> Vec<VipRule> {
+        if self.by_traffic.is_empty() || self.first_omitted.is_some() {
+            return Vec::new();
+        }
+
+        // The ports of the matches that depend on the first bytes. `None` stands for all.
+        let mut inspected = BTreeSet::from_iter(domains.iter().map(|domain| domain.port));
+        for traffic in self.by_traffic.keys() {
+            if traffic.protocol != PassthroughProtocol::Tcp {
+                inspected.insert(traffic.port);
+            }
+        }
+
+        let mut ports = BTreeSet::from_iter(self.by_traffic.keys().filter_map(|it| it.port));
+        ports.extend(inspected.iter().flatten());
+        if inspected.contains(&None) {
+            ports.extend(Unmatched::SERVER_FIRST_PORTS);
+        }
+        ports.retain(|port| !name.ports.contains(port));
+
+        let mut rules = Vec::new();
+        for port in ports.into_iter().map(Some).chain([None]) {
+            let stage = self.stage(port, &inspected);
+            rules.extend(self.port_rules(name, port, stage));
+            if self.size > MAX_REPEATED_NETWORKS {
+                self.first_omitted = Some(name.name.clone());
+                return Vec::new();
+            }
+        }
+        rules
+    }
+
+    /// Returns when to decide about the connections to a port. Inspection delays those whose server speaks first.
+    fn stage(&self, port: Option<u16>, inspected: &BTreeSet<Option<u16>>) -> VipStage {
+        let is_server_first = port.is_some_and(|it| Unmatched::SERVER_FIRST_PORTS.contains(&it));
+        let is_mysql = port.is_some_and(|port| self.mysql_ports.contains(&port));
+        let covers_port =
+            inspected.contains(&port) || (inspected.contains(&None) && !is_server_first);
+        if covers_port && !is_mysql { VipStage::Inspected } else { VipStage::Accepted }
+    }
+
+    /// Returns the rules for one port, or for all that have none of their own.
+    fn port_rules(
+        &mut self,
+        name: &InterceptedName,
+        port: Option<u16>,
+        stage: VipStage,
+    ) -> Vec<VipRule> {
+        let rule =
+            |stage, matches, action| VipRule { address: name.address, matches, action, stage };
+        let tcp_networks = self.networks(Traffic { port, protocol: PassthroughProtocol::Tcp });
+        // Without a match for any protocol, no server that speaks first is allowed.
+        let stage = if tcp_networks.is_empty() { VipStage::Inspected } else { stage };
+
+        let mut rules = Vec::new();
+        let mut allowed = Vec::new();
+        if stage == VipStage::Inspected {
+            if let Some(port) = port
+                && !tcp_networks.is_empty()
+            {
+                rules.push(rule(VipStage::Accepted, VipMatch::Port(port), VipAction::Inspect));
+            }
+            for protocol in [PassthroughProtocol::Tls, PassthroughProtocol::Http] {
+                let networks = self.networks(Traffic { port, protocol });
+                if networks != tcp_networks {
+                    allowed.push((protocol, networks));
+                }
+            }
+        }
+        if !tcp_networks.is_empty() {
+            allowed.push((PassthroughProtocol::Tcp, tcp_networks));
+        }
+
+        for (protocol, networks) in allowed {
+            self.size += NETWORKS_PER_RULE + networks.len();
+            let host = Host::Network(IpAddr::from(name.address).into());
+            let matches = VipMatch::Passthrough(PassthroughMatch { host, port, protocol });
+            let filter = AddressFilter::Within(networks.into_iter().collect());
+            rules.push(rule(
+                stage,
+                matches,
+                VipAction::Resolve { name: name.name.clone(), filter },
+            ));
+        }
+        rules
+    }
 }
 
 /// Returns whether `host` is this name, or a wildcard that covers it.

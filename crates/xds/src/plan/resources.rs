@@ -50,6 +50,8 @@ pub(crate) struct ListenerPlan {
     pub(crate) limits_connections: bool,
     /// Whether each TCP client waits only for its own connection to the server.
     pub(crate) separates_clients: bool,
+    /// Whether it can make Envoy forget the last address of a host name that no longer resolves.
+    pub(crate) expires_addresses: bool,
     /// Whether a producer policy has set its timeouts.
     pub(crate) has_producer_timeouts: bool,
     /// For an outbound, the sorted hashes of the external services that the sidecar connects to itself.
@@ -109,9 +111,6 @@ impl ListenerPlan {
         address: Address,
         handler: Handler,
     ) -> Self {
-        // Only an Envoy that checks handshakes is known to have the filter state for this.
-        let can_separate_clients =
-            proxy.revision >= ListenerRevision::V2 && proxy.enforcement.checks_handshake();
         Self {
             direction,
             address,
@@ -125,7 +124,8 @@ impl ListenerPlan {
             is_internal: false,
             revision: proxy.revision,
             limits_connections: proxy.limits_connections,
-            separates_clients: can_separate_clients && direction == Direction::Outbound,
+            separates_clients: proxy.has_envoy_1_40() && direction == Direction::Outbound,
+            expires_addresses: proxy.has_envoy_1_40(),
             has_producer_timeouts: false,
             external_servers: Vec::new(),
             replaced_servers: Vec::new(),
@@ -295,6 +295,9 @@ impl Unmatched {
         filters
     }
 
+    /// Never inspected for a match without a port: FTP, SSH, SMTP, POP3, IMAP, MySQL and NATS.
+    pub(crate) const SERVER_FIRST_PORTS: [u16; 8] = [21, 22, 25, 110, 143, 587, 3306, 4222];
+
     /// Returns whether a match depends on the first bytes that the client sends.
     pub(crate) fn needs_inspection(entry: &PassthroughMatch) -> bool {
         !matches!(entry.protocol, PassthroughProtocol::Tcp | PassthroughProtocol::Mysql)
@@ -307,6 +310,16 @@ pub(crate) struct VipRule {
     pub(crate) address: Ipv4Addr,
     pub(crate) matches: VipMatch,
     pub(crate) action: VipAction,
+    pub(crate) stage: VipStage,
+}
+
+/// When a [`VipRule`] is evaluated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum VipStage {
+    /// As soon as a connection is accepted.
+    Accepted,
+    /// After [`VipAction::Inspect`], when the client has sent its first bytes or has been silent for too long.
+    Inspected,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -325,6 +338,11 @@ pub(crate) enum VipAction {
     Resolve {
         name: Arc<str>,
         filter: AddressFilter,
+    },
+    /// Selects the filter chain of a `Domain` whose cluster resolves the name itself.
+    Forward {
+        entry: PassthroughMatch,
+        cluster: Arc<str>,
     },
 }
 

@@ -280,9 +280,8 @@ impl<'a> Sidecar<'a> {
 
     /// Returns what happens to the connections that other hosts make to `ip`, in case this host has that address too.
     fn inbound_fallback(&self, ip: IpAddr) -> Option<InboundFallback> {
-        // Only an Envoy that checks handshakes is known to have the listener filter for this.
-        if self.proxy.revision < ListenerRevision::V2 || !self.proxy.enforcement.checks_handshake()
-        {
+        // An earlier Envoy may lack the listener filter for this.
+        if !self.proxy.has_envoy_1_40() {
             return None;
         }
 

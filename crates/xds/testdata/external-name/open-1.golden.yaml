@@ -95,7 +95,7 @@ clusters:
         dnsCacheConfig:
           dnsLookupFamily: V4_PREFERRED
           dnsRefreshRate: 5s
-          hostTtl: 10s
+          hostTtl: 2s
           maxHosts: 16384
           name: passthrough
     connectTimeout: 10s
@@ -387,7 +387,7 @@ listeners:
           onNewConnection:
           - formatString:
               textFormatSource:
-                inlineString: pay.example.com
+                inlineString: "%CEL(request.time.getSeconds() / 10 in [0, 2, 4] ? 'pay.example.com' : 'PAY.EXAMPLE.COM')%"
             objectKey: envoy.upstream.dynamic_host
           - formatString:
               textFormatSource:
@@ -400,7 +400,7 @@ listeners:
           dnsCacheConfig:
             dnsLookupFamily: V4_PREFERRED
             dnsRefreshRate: 5s
-            hostTtl: 10s
+            hostTtl: 2s
             maxHosts: 16384
             name: passthrough
           portValue: 443

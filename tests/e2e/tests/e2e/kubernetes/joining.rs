@@ -18,6 +18,7 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     let clients = Clients::deploy(cluster).await?;
     follow_guide(&Namespace::create(cluster, "store").await?, &clients).await?;
     check_forbidden_sidecars(&Namespace::create(cluster, "baseline").await?).await?;
+    check_scoped_quota(&Namespace::create(cluster, "scoped").await?).await?;
     check_mixed_service(&Namespace::create(cluster, "mixed").await?, &clients).await?;
     check_edited_service(&Namespace::create(cluster, "edited").await?, &clients).await?;
     cluster.run("kubectl delete namespace clients --wait=false").await?;
@@ -266,12 +267,35 @@ async fn wait_for_responders(endpoint: &Endpoint, expected: &[&str]) -> Result<(
 async fn check_forbidden_sidecars(namespace: &Namespace<'_>) -> Result<()> {
     let enforce = "pod-security.kubernetes.io/enforce=baseline";
     namespace.kubectl(&format!("label namespace {} {enforce} --overwrite", namespace.name)).await?;
-    namespace.kubectl("create deployment idle --image=absent --replicas=0").await?;
+    namespace.kubectl("create deployment idle --image=absent").await?;
 
     let error =
         namespace.run_guide("2. Restart its pods").await.err().context("the step passes")?;
     ensure!(format!("{error:#}").contains("NET_ADMIN"), "{error:#}");
     let generation = "get deployment idle -o jsonpath={.metadata.generation}";
+    assert_eq!(namespace.kubectl(generation).await?.trim(), "1");
+    namespace.delete().await
+}
+
+/// The guide must not restart a StatefulSet whose own pod would be rejected, although the namespace admits others.
+async fn check_scoped_quota(namespace: &Namespace<'_>) -> Result<()> {
+    let template = json!({
+        "metadata": {"labels": {"app": "db"}},
+        "spec": {"containers": [{"name": "db", "image": "absent"}]},
+    });
+    let spec = json!({"selector": {"matchLabels": {"app": "db"}}, "template": template});
+    let metadata = json!({"name": "db"});
+    let database =
+        json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": spec});
+    namespace.apply(&database).await?;
+    namespace.kubectl("wait --for=create pod/db-0").await?;
+    // It does not apply to a pod without requests, and requires them of all containers of any other.
+    namespace.kubectl("create quota cpu --hard=requests.cpu=4 --scopes=NotBestEffort").await?;
+
+    let error =
+        namespace.run_guide("2. Restart its pods").await.err().context("the step passes")?;
+    ensure!(format!("{error:#}").contains("must specify requests.cpu for: db"), "{error:#}");
+    let generation = "get statefulset db -o jsonpath={.metadata.generation}";
     assert_eq!(namespace.kubectl(generation).await?.trim(), "1");
     namespace.delete().await
 }

@@ -85,6 +85,7 @@ async fn mesh_names_are_local_and_other_queries_are_forwarded() -> Result<()> {
 
     check_other_server(&lab).await?;
     check_names_stay_in_mesh(&lab).await?;
+    check_resolver_keeps_tls_without_capture(&lab).await?;
 
     lab.stop("web-dp").await?;
     check_relay_before_start(&lab).await?;
@@ -92,6 +93,21 @@ async fn mesh_names_are_local_and_other_queries_are_forwarded() -> Result<()> {
     lab.spawn("web-dp").await?;
     assert_eq!(instance(&lab, "web", "api.mesh").await?, "api");
     lab.finish()
+}
+
+/// A local resolver still reaches its server's port for DNS over TLS after `--no-dns`, under restricted passthrough.
+async fn check_resolver_keeps_tls_without_capture(lab: &Lab) -> Result<()> {
+    let server = format!("{}:853", lab.address("solo")?);
+    let args = format!("demo-app --bind {server} --service a --version a --zone a --instance a");
+    let _server = lab.exec("solo", binary()?).args(args.split(' ')).into_command()?.spawn()?;
+    let spec = json!({"default": {"passthroughMode": "None"}});
+    lab.apply(&json!({"type": "MeshPassthrough", "name": "none", "spec": spec}).to_string())
+        .await?;
+
+    let install = "install transparent-proxy --proxy-user 5678 --no-persist --no-dns";
+    lab.cli_on("api", install).ok().await?;
+    assert_eq!(instance(lab, "api", &server).await?, "a");
+    assert_refused(lab, "web", &server).await
 }
 
 /// Other users' queries work while the agent still resolves `--cp`, because nscd would make that one for it.

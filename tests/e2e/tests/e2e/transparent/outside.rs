@@ -184,26 +184,72 @@ async fn check_matches_of_the_real_address(lab: &Lab, host: Ipv4Addr) -> Result<
             {"type": "IP", "value": host, "port": 7002, "protocol": protocol},
             {"type": "CIDR", "value": "192.0.2.0/24", "port": 7003, "protocol": protocol},
         ]);
-        let spec = json!({"default": {"appendMatch": matches}});
-        lab.apply(&json!({"type": "MeshPassthrough", "name": "a", "spec": spec}).to_string())
-            .await?;
+        lab.apply(&passthrough(&matches)).await?;
 
         assert_eq!(instance(lab, "web", "a.example.test:7002").await?, "7002");
         assert_refused(lab, "web", "a.example.test:7003").await?;
         assert_refused(lab, "web", "b.example.test:7001").await?;
     }
 
-    // A match for all ports of another network hides neither a domain nor an inspected port.
-    let matches = json!([
-        {"type": "CIDR", "value": "192.0.2.0/24", "protocol": "tcp"},
-        {"type": "Domain", "value": "a.example.test", "port": 7002, "protocol": "http"},
-        {"type": "IP", "value": host, "port": 7003, "protocol": "http"},
-    ]);
-    let spec = json!({"default": {"appendMatch": matches}});
-    lab.apply(&json!({"type": "MeshPassthrough", "name": "a", "spec": spec}).to_string()).await?;
-    assert_eq!(instance(lab, "web", "a.example.test:7002").await?, "7002");
-    assert_eq!(instance(lab, "web", "a.example.test:7003").await?, "7003");
+    // No match hides another, whatever their ports and protocols.
+    for (port, protocol) in [(json!(7002), "tcp"), (json!(7002), "http"), (Value::Null, "http")] {
+        let allowing = [
+            json!({"type": "IP", "value": host, "port": port, "protocol": protocol}),
+            json!({"type": "Domain", "value": "a.example.test", "port": port, "protocol": "http"}),
+        ];
+        for allowing in allowing {
+            let matches = json!([
+                allowing,
+                {"type": "CIDR", "value": "192.0.2.0/24", "protocol": "tcp"},
+                {"type": "IP", "value": "198.51.100.1", "port": 7002, "protocol": "tcp"},
+                {"type": "IP", "value": "198.51.100.2", "port": 7002, "protocol": "http"},
+                {"type": "Domain", "value": "*.example.test", "protocol": "tls"},
+            ]);
+            lab.apply(&passthrough(&matches)).await?;
+            let response = instance(lab, "web", "a.example.test:7002").await;
+            assert_eq!(response.context(matches)?, "7002");
+        }
+    }
     Ok(())
+}
+
+fn passthrough(matches: &Value) -> String {
+    let spec = json!({"default": {"appendMatch": matches}});
+    json!({"type": "MeshPassthrough", "name": "a", "spec": spec}).to_string()
+}
+
+#[tokio::test]
+async fn busy_port_of_an_external_service_forgets_a_deleted_name() -> Result<()> {
+    require!(Namespaces, Binary("curl"), Binary("dig"), Binary("dnsmasq"));
+    let topology =
+        Topology::new().zone("east", 1).workload("east", Workload::new("web").transparent());
+    let lab = Lab::temporary(topology, Namespaces::new()?).await?;
+    let host = lab.address("remote-east")?;
+    lab.set_resolv_conf("web", &format!("nameserver {host}\n"))?;
+    let zone = "--local=/test/".to_owned();
+    let mut resolver =
+        dnsmasq(&lab, "remote-east", [zone.clone(), format!("--host-record=db.test,{host}")])?;
+    lab.up().await?;
+
+    let args = format!("demo-app --bind {host}:7002 --service a --version a --zone a --instance a");
+    let server = lab.exec("remote-east", binary()?).args(args.split(' '));
+    let _server = server.into_command()?.spawn()?;
+    let networking = json!({"address": "db.test:7001"});
+    let tags = json!({"kuma.io/service": "db"});
+    let external =
+        json!({"type": "ExternalService", "name": "db", "networking": networking, "tags": tags});
+    lab.apply(&external.to_string()).await?;
+    wait_eq("whether the name has a VIP", true, async || {
+        Ok(resolve(&lab, "web", "db.test").await? != host)
+    })
+    .await?;
+    assert_eq!(instance(&lab, "web", "db.test:7002").await?, "a");
+
+    resolver.kill().await?;
+    let _resolver = dnsmasq(&lab, "remote-east", [zone])?;
+    eventually("the former address gets no calls", || assert_refused(&lab, "web", "db.test:7002"))
+        .await?;
+    lab.finish()
 }
 
 /// A client that has cached the VIP of a deleted ExternalService still reaches its server.
