@@ -160,14 +160,37 @@ pub(super) fn probes(route: &str) -> Filter {
 pub(super) fn fixed(routes: RouteConfiguration, revision: ListenerRevision) -> Filter {
     let route_specifier =
         Some(hcm::http_connection_manager::RouteSpecifier::RouteConfig(routes.clone()));
-    network_filter(message!(hcm::HttpConnectionManager {
+    let mut manager = message!(hcm::HttpConnectionManager {
         route_specifier,
         http2_protocol_options: Some(protocol::http2_server(revision)),
         ..base("", &routes.name, "unknown")
-    }))
+    });
+
+    // The requests of a connection go to its original address. The client resolves the name again only for a new one.
+    if revision >= ListenerRevision::V2 {
+        manager.local_reply_config = Some(mark_undelivered());
+        let filters = [close_after_undelivered(), lifetime::close_with_application()];
+        manager.http_filters.splice(..0, filters);
+    }
+    network_filter(manager)
 }
 
-/// Marks the local reply that an inbound sends when it cannot connect to the application.
+/// Drains the connection after a reply that [`mark_undelivered`] has marked, and removes the mark.
+fn close_after_undelivered() -> hcm::HttpFilter {
+    let code = format!(
+        r#"function envoy_on_response(response)
+  if response:headers():get("{UNDELIVERED_HEADER}") then
+    response:headers():remove("{UNDELIVERED_HEADER}")
+    response:streamInfo():drainConnectionUponCompletion()
+  end
+end
+"#
+    );
+    let lua = message!(Lua { default_source_code: Some(inline_text(code)) });
+    http_filter("higuma.filters.http.undelivered", pack(lua))
+}
+
+/// Marks the local reply that a proxy sends when it cannot connect to the application or server.
 fn mark_undelivered() -> hcm::LocalReplyConfig {
     let mapper = message!(hcm::ResponseMapper {
         filter: Some(failures::connect_failure()),

@@ -412,6 +412,25 @@ fn tcp_passthrough(host: Ipv4Addr, ports: &[u16]) -> String {
 }
 
 #[tokio::test]
+async fn keep_alive_client_of_a_wildcard_domain_follows_its_server() -> Result<()> {
+    require!(Namespaces, Binary("curl"));
+    let topology =
+        Topology::new().zone("east", 1).workload("east", Workload::new("web").transparent());
+    let lab = Lab::namespaces(topology).await?;
+    let host = lab.address("remote-east")?;
+    let matches = json!([{"type": "Domain", "value": "*.example.test", "protocol": "http"}]);
+    lab.apply(&passthrough(&matches)).await?;
+
+    // Nothing listens on that port. Only a new connection would make the client resolve the name again.
+    let url = "a.example.test:7001";
+    let flags =
+        format!("--resolve {url}:{host} --write-out |%{{http_code}},%{{num_connects}} {url}");
+    let output = curl(&lab, "web", url).args(flags.split(' ')).ok().await?;
+    ensure!(output.stdout.matches("|503,1").count() == 2, "{output}");
+    lab.finish()
+}
+
+#[tokio::test]
 async fn removing_a_passthrough_match_closes_only_its_connections() -> Result<()> {
     const REMOVED: u16 = 7001;
     const KEPT: u16 = 7002;
