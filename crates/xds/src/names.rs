@@ -110,6 +110,11 @@ pub(crate) fn inspection(host: IpAddr) -> &'static str {
     if host.is_ipv4() { "outbound:inspection:ipv4" } else { "outbound:inspection:ipv6" }
 }
 
+/// Returns whether this is a name from [`inspection`].
+pub(crate) fn is_inspection(name: &str) -> bool {
+    name.starts_with("outbound:inspection:")
+}
+
 pub(crate) fn is_outbound_listener(name: &str) -> bool {
     name.starts_with("outbound:")
 }

@@ -106,6 +106,10 @@ fn emit(line: &Line<'_>) {
         {
             tracing::debug!(target: "envoy", component, "{message}");
         }
+        // It repeats this for each range in a DNS cache's address filter.
+        _ if message.contains("xds/core/v3/cidr.proto") && message.contains("work-in-progress") => {
+            tracing::debug!(target: "envoy", component, "{message}");
+        }
         "debug" => tracing::debug!(target: "envoy", component, "{message}"),
         "info" => tracing::info!(target: "envoy", component, "{message}"),
         "error" | "critical" => tracing::error!(target: "envoy", component, "{message}"),

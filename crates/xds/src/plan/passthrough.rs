@@ -71,8 +71,12 @@ impl Sidecar<'_> {
         self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
 
         let others = std::mem::replace(&mut all.others, Ok(name));
-        let vips = all.vips.extract_if(.., |rule| rule.stage == VipStage::Inspected);
-        let inspected = Unmatched { vips: vips.collect(), allowed, ..Unmatched::new(others) };
+        // It also gets the rules that need no inspection, because it is updated before the listener that feeds it.
+        let mut vips = all.vips.clone();
+        vips.retain(|rule| matches!(rule.matches, VipMatch::Passthrough(_)));
+        all.vips.retain(|rule| rule.stage == VipStage::Accepted);
+
+        let inspected = Unmatched { vips, allowed, ..Unmatched::new(others) };
         let handler = Handler::Redirected(inspected);
         let listener = ListenerPlan {
             is_internal: true,

@@ -72,6 +72,8 @@ pub(super) fn next_update(session: &mut Session, kind: ResourceType) -> Update {
     }
 
     subscription.rotate_to_backlog(&mut pending);
+    // Envoy applies them in order, and an internal listener must be ready for the connections that another gives it.
+    pending.sort_by_key(|(name, _)| !names::is_inspection(name));
     // Each response with a health check delays the next, so these go last and together.
     pending.sort_by_key(|(_, resource)| resource.refs().has_health_check);
     let ready = take_batch(pending.iter().cloned());

@@ -191,6 +191,8 @@ async fn check_matches_of_the_real_address(lab: &Lab, host: Ipv4Addr) -> Result<
         assert_refused(lab, "web", "b.example.test:7001").await?;
     }
 
+    check_first_inspected_match_under_load(lab, host).await?;
+
     // No match hides another, whatever their ports and protocols.
     for (port, protocol) in [(json!(7002), "tcp"), (json!(7002), "http"), (Value::Null, "http")] {
         let allowing = [
@@ -211,6 +213,30 @@ async fn check_matches_of_the_real_address(lab: &Lab, host: Ipv4Addr) -> Result<
         }
     }
     Ok(())
+}
+
+/// A match that makes the proxy inspect an allowed port fails no call to it, and neither does its removal.
+async fn check_first_inspected_match_under_load(lab: &Lab, host: Ipv4Addr) -> Result<()> {
+    let allowing = json!({"type": "IP", "value": host, "port": 7002, "protocol": "tcp"});
+    let unrelated = json!({"type": "IP", "value": "192.0.2.1", "port": 7002, "protocol": "http"});
+    let remaining = json!({"type": "IP", "value": "192.0.2.1", "port": 7003, "protocol": "http"});
+    lab.apply(&passthrough(&json!([allowing]))).await?;
+    instance(lab, "web", "a.example.test:7002").await?;
+
+    let keep_calling = async {
+        loop {
+            curl(lab, "web", "a.example.test:7002").args(["--fail"]).ok().await?;
+        }
+    };
+    let change = async {
+        lab.apply(&passthrough(&json!([allowing, unrelated, remaining]))).await?;
+        lab.apply(&passthrough(&json!([allowing, remaining]))).await?;
+        Ok(())
+    };
+    tokio::select! {
+        result = keep_calling => result,
+        result = change => result,
+    }
 }
 
 fn passthrough(matches: &Value) -> String {
