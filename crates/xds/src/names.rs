@@ -103,7 +103,7 @@ pub(crate) const INVALID_HOST_ROUTE: &str = "invalid-host";
 pub(crate) const HEALTH_CHECK_HEADER: &str = "x-higuma-health-check";
 
 /// The cluster that passes the connections to a VIP through to the host name behind it.
-pub(crate) const PASSTHROUGH_BY_NAME: &str = "outbound:passthrough:name";
+pub(crate) const PASSTHROUGH_BY_NAME: &str = "outbound:passthrough:host";
 
 /// Returns the name of the internal listener that inspects the connections redirected to `host`, and of its cluster.
 pub(crate) fn inspection(host: IpAddr) -> &'static str {

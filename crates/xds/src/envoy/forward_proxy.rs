@@ -34,10 +34,11 @@ const UNUSED_SECS: i64 = 2;
 /// Connections to further ones fail. The default of 1,024 is less than a port scan takes.
 const MAX_DESTINATIONS: u32 = 16_384;
 
-/// The cluster and the filters share a cache only if they configure it alike.
+/// The cluster and the filters share a cache only if they configure it alike. A running Envoy rejects other settings
+/// under the same name, so a change of them must rename the cluster.
 fn dns_cache(filter: &AddressFilter) -> DnsCacheConfig {
     let unfiltered = message!(DnsCacheConfig {
-        name: "passthrough".to_owned(),
+        name: filter.cluster().to_string(),
         dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
         dns_refresh_rate: seconds(RETRY_SECS),
         host_ttl: seconds(UNUSED_SECS),
@@ -61,7 +62,6 @@ fn dns_cache(filter: &AddressFilter) -> DnsCacheConfig {
         DnsLookupFamily::V4Preferred
     };
     message!(DnsCacheConfig {
-        name: filter.cluster().to_string(),
         dns_lookup_family: family.into(),
         resolved_address_filter: Some(outside),
         ..unfiltered

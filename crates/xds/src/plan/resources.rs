@@ -272,6 +272,9 @@ pub(crate) struct Unmatched {
 }
 
 impl Unmatched {
+    /// Never inspected for a match without a port: FTP, SSH, SMTP, POP3, IMAP, MySQL and NATS.
+    pub(crate) const SERVER_FIRST_PORTS: [u16; 8] = [21, 22, 25, 110, 143, 587, 3306, 4222];
+
     /// Treats all destinations alike.
     pub(super) fn new(others: Result<Arc<str>, Refusal>) -> Self {
         Self {
@@ -294,9 +297,6 @@ impl Unmatched {
         }
         filters
     }
-
-    /// Never inspected for a match without a port: FTP, SSH, SMTP, POP3, IMAP, MySQL and NATS.
-    pub(crate) const SERVER_FIRST_PORTS: [u16; 8] = [21, 22, 25, 110, 143, 587, 3306, 4222];
 
     /// Returns whether a match depends on the first bytes that the client sends.
     pub(crate) fn needs_inspection(entry: &PassthroughMatch) -> bool {
