@@ -57,30 +57,8 @@ clusters:
         keepaliveInterval: 30
         keepaliveProbes: 11
         keepaliveTime: 30
-  "outbound:passthrough:ipv4":
-    altStatName: outbound_passthrough_ipv4
-    circuitBreakers:
-      thresholds:
-      - maxConnections: 2147483647
-        maxPendingRequests: 2147483647
-        maxRequests: 2147483647
-        maxRetries: 2147483647
-    connectTimeout: 10s
-    lbPolicy: CLUSTER_PROVIDED
-    name: outbound:passthrough:ipv4
-    type: ORIGINAL_DST
-    upstreamBindConfig:
-      socketOptions:
-      - intValue: "1"
-        level: "6"
-        name: "1"
-    upstreamConnectionOptions:
-      tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 11
-        keepaliveTime: 30
-  "outbound:passthrough:name":
-    altStatName: outbound_passthrough_name
+  "outbound:passthrough:host":
+    altStatName: outbound_passthrough_host
     circuitBreakers:
       thresholds:
       - maxConnections: 2147483647
@@ -97,10 +75,32 @@ clusters:
           dnsRefreshRate: 5s
           hostTtl: 2s
           maxHosts: 16384
-          name: passthrough
+          name: outbound:passthrough:host
     connectTimeout: 10s
     lbPolicy: CLUSTER_PROVIDED
-    name: outbound:passthrough:name
+    name: outbound:passthrough:host
+    upstreamBindConfig:
+      socketOptions:
+      - intValue: "1"
+        level: "6"
+        name: "1"
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 30
+        keepaliveProbes: 11
+        keepaliveTime: 30
+  "outbound:passthrough:ipv4":
+    altStatName: outbound_passthrough_ipv4
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    connectTimeout: 10s
+    lbPolicy: CLUSTER_PROVIDED
+    name: outbound:passthrough:ipv4
+    type: ORIGINAL_DST
     upstreamBindConfig:
       socketOptions:
       - intValue: "1"
@@ -280,7 +280,7 @@ listeners:
               name: chain
               typedConfig:
                 "@type": type.googleapis.com/google.protobuf.StringValue
-                value: outbound:passthrough:name:pay.example.com
+                value: outbound:passthrough:host:pay.example.com
           predicate:
             singlePredicate:
               customMatch:
@@ -402,16 +402,16 @@ listeners:
             dnsRefreshRate: 5s
             hostTtl: 2s
             maxHosts: 16384
-            name: passthrough
+            name: outbound:passthrough:host
           portValue: 443
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: outbound:passthrough:name
+          cluster: outbound:passthrough:host
           idleTimeout: 0s
           maxConnectAttempts: 1
-          statPrefix: outbound_passthrough_name
-      name: outbound:passthrough:name:pay.example.com
+          statPrefix: outbound_passthrough_host
+      name: outbound:passthrough:host:pay.example.com
     name: outbound:127.0.0.1:15001
     trafficDirection: OUTBOUND
     useOriginalDst: true

@@ -112,8 +112,8 @@ clusters:
       - intValue: "1"
         level: "6"
         name: "1"
-  "outbound:passthrough:name":
-    altStatName: outbound_passthrough_name
+  "outbound:passthrough:host":
+    altStatName: outbound_passthrough_host
     circuitBreakers:
       thresholds:
       - maxConnections: 2147483647
@@ -130,10 +130,10 @@ clusters:
           dnsRefreshRate: 5s
           hostTtl: 2s
           maxHosts: 16384
-          name: passthrough
+          name: outbound:passthrough:host
     connectTimeout: 10s
     lbPolicy: CLUSTER_PROVIDED
-    name: outbound:passthrough:name
+    name: outbound:passthrough:host
     upstreamBindConfig:
       socketOptions:
       - intValue: "1"
@@ -451,7 +451,7 @@ listeners:
               name: chain
               typedConfig:
                 "@type": type.googleapis.com/google.protobuf.StringValue
-                value: outbound:passthrough:name:pay.example.com
+                value: outbound:passthrough:host:pay.example.com
           predicate:
             andMatcher:
               predicate:
@@ -592,16 +592,16 @@ listeners:
             dnsRefreshRate: 5s
             hostTtl: 2s
             maxHosts: 16384
-            name: passthrough
+            name: outbound:passthrough:host
           portValue: 443
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: outbound:passthrough:name
+          cluster: outbound:passthrough:host
           idleTimeout: 0s
           maxConnectAttempts: 1
-          statPrefix: outbound_passthrough_name
-      name: outbound:passthrough:name:pay.example.com
+          statPrefix: outbound_passthrough_host
+      name: outbound:passthrough:host:pay.example.com
     - filters:
       - name: envoy.filters.network.set_filter_state
         typedConfig:
