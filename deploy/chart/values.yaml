@@ -11,7 +11,7 @@ image:
   # Pins the image, as sha256:….
   digest: ""
   pullPolicy: IfNotPresent
-  # For the release's own pods, as [{name: …}]. Applications need theirs in their own namespaces.
+  # As [{name: …}]. Pods with sidecars get them too, so their namespaces need Secrets of the same names.
   pullSecrets: []
 
 controlPlane:

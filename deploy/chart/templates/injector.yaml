@@ -40,6 +40,9 @@ spec:
             {{- end }}
             - {name: HIGUMA_IMAGE, value: {{ template "higuma.image" . }}}
             - {name: HIGUMA_IMAGE_PULL_POLICY, value: {{ .Values.image.pullPolicy }}}
+            {{- with .Values.image.pullSecrets }}
+            - {name: HIGUMA_IMAGE_PULL_SECRETS, value: "{{ range $index, $secret := . }}{{ if $index }},{{ end }}{{ $secret.name }}{{ end }}"}
+            {{- end }}
             - {name: HIGUMA_RESOURCES, value: {{ toJson (toJson .Values.sidecar.resources) }}}
             - {name: HIGUMA_QUOTA_LIMITS, value: {{ toJson (toJson .Values.sidecar.quotaLimits) }}}
             {{- if and .Values.metrics.annotations .Values.metrics.sidecars }}

@@ -138,6 +138,14 @@ pub(crate) struct Settings {
         default_value = "IfNotPresent"
     )]
     pub(crate) image_pull_policy: String,
+    /// Secrets with which to pull that image, which each pod's namespace must have
+    #[arg(
+        long,
+        env = "HIGUMA_IMAGE_PULL_SECRETS",
+        value_name = "NAME,NAME",
+        value_delimiter = ','
+    )]
+    pub(crate) image_pull_secrets: Vec<String>,
     /// Resource requests and limits of the injected containers
     #[arg(long, env = "HIGUMA_RESOURCES", value_name = "JSON", default_value = "{}")]
     #[arg(value_parser = |text: &str| serde_json::from_str::<Value>(text))]
@@ -298,6 +306,7 @@ impl Injection<'_> {
         pod["spec"]["initContainers"] = added.into_iter().chain(own).collect();
         let volumes = items(&original["spec"]["volumes"]).iter().cloned();
         pod["spec"]["volumes"] = volumes.chain(self.volumes()).collect();
+        self.add_pull_secrets(&mut pod["spec"]);
         self.add_host_alias(&mut pod["spec"]);
         self.set_metadata(&mut pod["metadata"]);
         Ok((pod, warnings))
@@ -316,6 +325,17 @@ impl Injection<'_> {
         let (mut pod, warnings) = self.apply(earlier)?;
         reinvocation::keep_other_changes(earlier, &mut pod);
         Ok((pod, warnings))
+    }
+
+    /// A pod that lists Secrets of its own does not get those of its service account.
+    fn add_pull_secrets(&self, spec: &mut Value) {
+        for name in &self.settings.image_pull_secrets {
+            let mut secrets = items(&spec["imagePullSecrets"]).to_vec();
+            if !secrets.iter().any(|secret| secret["name"] == **name) {
+                secrets.push(json!({"name": name}));
+                spec["imagePullSecrets"] = secrets.into();
+            }
+        }
     }
 
     fn add_host_alias(&self, spec: &mut Value) {

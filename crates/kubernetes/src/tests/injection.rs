@@ -14,6 +14,7 @@ fn settings() -> Settings {
     Settings {
         image: "higuma".to_owned(),
         image_pull_policy: "Never".to_owned(),
+        image_pull_secrets: Vec::new(),
         resources: json!({}),
         quota_limits: json!({}),
         scrape_annotations: false,
@@ -48,6 +49,18 @@ fn sidecar_starts_before_other_init_containers_and_is_added_once() {
     assert_eq!(names, ["kuma-sidecar", "kuma-init", "migrate"]);
     assert!(warnings.is_empty());
     assert_eq!(inject(&pod, &json!({})).unwrap().0, pod);
+}
+
+#[test]
+fn pull_secrets_are_added_once_after_those_of_the_pod() {
+    let settings = Settings { image_pull_secrets: vec!["mesh".to_owned()], ..settings() };
+    let mut original = pod();
+    original["spec"]["initContainers"] = json!([]);
+    original["spec"]["imagePullSecrets"] = json!([{"name": "own"}]);
+
+    let (pod, _) = injection(&settings).apply(&original).unwrap();
+    assert_eq!(pod["spec"]["imagePullSecrets"], json!([{"name": "own"}, {"name": "mesh"}]));
+    assert_eq!(injection(&settings).apply(&pod).unwrap().0, pod);
 }
 
 #[test]

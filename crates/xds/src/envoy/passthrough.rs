@@ -24,7 +24,7 @@ use higuma_policy::plan::{Host, Limit, PassthroughMatch, PassthroughProtocol};
 
 use super::listener::tls_inspector;
 use super::matcher::{first_of, is, predicate, select};
-use super::message::{boolean, cidr, inline_text, pack, seconds};
+use super::message::{boolean, cidr, inline_text, pack, seconds, uint32};
 use super::{failures, filter, forward_proxy, http, internal};
 use crate::names;
 use crate::plan::{
@@ -36,6 +36,8 @@ use crate::proxy::ListenerRevision;
 const INSPECTION_TIMEOUT_SECS: i64 = 1;
 /// An internal listener refuses such a client anyway, so it can wait longer for a slow one.
 const INTERNAL_INSPECTION_TIMEOUT_SECS: i64 = 5;
+/// Enough for one client to make outlier detection eject an address that is down, and then to reach another.
+const NAMED_SERVER_ATTEMPTS: u32 = 4;
 
 type Allowed = (PassthroughMatch, Arc<str>);
 
@@ -73,7 +75,9 @@ pub(super) fn listener(
             http_chain(entry.port, &unmatched.allowed, plan.revision)
         }
         _ => {
-            message!(pb::FilterChain { name: chain_name(entry), ..tcp_chain(&Ok(cluster.clone())) })
+            let attempts = connect_attempts(entry, plan.revision);
+            let chain = tcp_chain_with_attempts(&Ok(cluster.clone()), attempts);
+            message!(pb::FilterChain { name: chain_name(entry), ..chain })
         }
     };
     for VipRule { address, matches, action, .. } in &unmatched.vips {
@@ -212,10 +216,23 @@ fn conditions(PassthroughMatch { host, port, protocol }: &PassthroughMatch) -> V
     port.into_iter().chain(host).chain(protocol).collect()
 }
 
+/// Returns how often to try to connect. Only a name that the proxy resolves can have another address to try.
+fn connect_attempts(entry: &PassthroughMatch, revision: ListenerRevision) -> u32 {
+    if Unmatched::has_own_lookup(entry) && revision >= ListenerRevision::V2 {
+        NAMED_SERVER_ATTEMPTS
+    } else {
+        1
+    }
+}
+
 pub(super) fn tcp_chain(to: &Result<Arc<str>, Refusal>) -> pb::FilterChain {
+    tcp_chain_with_attempts(to, 1)
+}
+
+fn tcp_chain_with_attempts(to: &Result<Arc<str>, Refusal>, attempts: u32) -> pb::FilterChain {
     // A TCP proxy closes the connection if its cluster does not exist.
     let cluster = to.clone().unwrap_or_else(|_| names::NO_BACKEND.into());
-    let mut proxy = filter::proxy(&cluster, &[(cluster.clone(), 1)], Limit::Never, 1);
+    let mut proxy = filter::proxy(&cluster, &[(cluster.clone(), 1)], Limit::Never, attempts);
     proxy.access_log.extend(to.as_ref().err().copied().map(failures::refused));
     let name = to.as_ref().map_or_else(|refusal| format!("{refusal:?}"), ToString::to_string);
     message!(pb::FilterChain {
@@ -257,7 +274,15 @@ fn http_chain(
             && seen.insert(name);
         let cluster_specifier =
             Some(route::route_action::ClusterSpecifier::Cluster(cluster.to_string()));
-        let action = message!(route::RouteAction { cluster_specifier, timeout: seconds(0) });
+        let retries = connect_attempts(entry, revision) - 1;
+        let retry_policy = (retries > 0).then(|| {
+            message!(route::RetryPolicy {
+                retry_on: "connect-failure".to_owned(),
+                num_retries: uint32(retries),
+            })
+        });
+        let action =
+            message!(route::RouteAction { cluster_specifier, retry_policy, timeout: seconds(0) });
         is_here.then(|| host(name, route::route::Action::Route(action)))
     });
     let body = Some(inline_text("no MeshPassthrough allows this host\n".to_owned()));

@@ -296,13 +296,22 @@ impl ClusterPlan {
                     roots: None,
                     filtered_name: proxy.host.filtered_name(host, proxy.key.mesh()),
                 };
-                Self { discovery: Discovery::Servers(vec![server]), ..cluster }
+                // The client would have skipped an address of that name that is down.
+                Self {
+                    discovery: Discovery::Servers(vec![server]),
+                    connect_timeout: ClusterSettings::OUTBOUND.connect,
+                    outliers: ClusterSettings::OUTBOUND.outliers,
+                    panic: Some(Panic::LAST_RESORT),
+                    ..cluster
+                }
             }
             _ => Self::original_destination(&name.into()),
         };
         let settings =
             ClusterSettings::new(cluster.connect_timeout, ClusterSettings::OUTBOUND.idle);
         cluster.http = version.map(|version| HttpPool::new(version, &settings));
+        // All clients share an HTTP/2 connection, and their own pings do not test it.
+        cluster.is_passthrough = version != Some(HttpVersion::Http2);
         cluster
     }
 

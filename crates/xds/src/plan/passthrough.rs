@@ -121,11 +121,9 @@ fn vip_rules(
             continue;
         }
 
-        // The cluster of any other match would connect to the VIP.
-        let has_own_lookup =
-            entry.port.is_some() && entry.host == Host::Name(name.name.to_string());
         let matches = VipMatch::Passthrough(entry.clone());
-        if !has_own_lookup {
+        if !Unmatched::has_own_lookup(entry) {
+            // Its cluster would connect to the VIP.
             rules.push(rule(VipStage::Inspected, matches, resolve()));
         } else if !network_rules.is_empty() {
             let action = VipAction::Forward { entry: entry.clone(), cluster: cluster.clone() };

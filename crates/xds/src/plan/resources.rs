@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use higuma_api::enforcement::Enforcement;
 use higuma_policy::plan::{
-    Access, AccessLog, Client, ConnectionSettings, HeaderUpdate, PassthroughMatch,
+    Access, AccessLog, Client, ConnectionSettings, HeaderUpdate, Host, PassthroughMatch,
     PassthroughProtocol, Rate, RequestLimit, RoutePlan, TlsParams, Tracing,
 };
 use ipnet::IpNet;
@@ -296,6 +296,11 @@ impl Unmatched {
             }
         }
         filters
+    }
+
+    /// Returns whether the cluster of a match resolves its name, and ignores a connection's original address.
+    pub(crate) fn has_own_lookup(entry: &PassthroughMatch) -> bool {
+        entry.port.is_some() && matches!(&entry.host, Host::Name(name) if !name.starts_with('*'))
     }
 
     /// Returns whether a match depends on the first bytes that the client sends.

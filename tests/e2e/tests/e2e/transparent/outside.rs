@@ -457,6 +457,37 @@ async fn keep_alive_client_of_a_wildcard_domain_follows_its_server() -> Result<(
 }
 
 #[tokio::test]
+async fn exact_domain_skips_an_address_that_is_down() -> Result<()> {
+    require!(Namespaces, Binary("curl"), Binary("dnsmasq"));
+    let topology = Topology::new()
+        .zone("east", 1)
+        .workload("east", Workload::new("web").transparent())
+        .workload("east", Workload::new("closed"));
+    let lab = Lab::temporary(topology, Namespaces::new()?).await?;
+    let host = lab.address("remote-east")?;
+    lab.set_resolv_conf("web", &format!("nameserver {host}\n"))?;
+    let mut records = vec!["--local=/test/".to_owned()];
+    for address in [host, lab.address("closed")?] {
+        records.push(format!("--host-record=two.test,{address}"));
+    }
+    let _resolver = dnsmasq(&lab, "remote-east", records)?;
+    lab.up().await?;
+
+    let args = format!("demo-app --bind {host}:7001 --service a --version a --zone a --instance a");
+    let server = lab.exec("remote-east", binary()?).args(args.split(' '));
+    let _server = server.into_command()?.spawn()?;
+    let matches =
+        json!([{"type": "Domain", "value": "two.test", "port": 7001, "protocol": "http"}]);
+    lab.apply(&passthrough(&matches)).await?;
+
+    instance(&lab, "web", "two.test:7001").await?;
+    for _ in 0..10 {
+        curl(&lab, "web", "two.test:7001").args(["--fail"]).ok().await?;
+    }
+    lab.finish()
+}
+
+#[tokio::test]
 async fn removing_a_passthrough_match_closes_only_its_connections() -> Result<()> {
     const REMOVED: u16 = 7001;
     const KEPT: u16 = 7002;
