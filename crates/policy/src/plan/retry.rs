@@ -81,6 +81,13 @@ pub struct HostSelection {
     pub max_attempts: u32,
 }
 
+impl HeaderMatch {
+    /// Matches the requests that may be repeated even if a server has received them.
+    pub fn safe_method() -> Self {
+        Self::new(":method", ValueMatch::Regex(SAFE_METHODS.to_owned()))
+    }
+}
+
 impl Retry {
     /// Retries undelivered requests on other instances, and finally on another priority.
     pub(crate) fn undelivered() -> Self {
@@ -162,10 +169,9 @@ impl RetryRule {
     fn defaults(retry: Retry, condition: Option<HeaderMatch>) -> Vec<Self> {
         let mut safe = retry.clone();
         safe.add_condition("reset");
-        let method = HeaderMatch::new(":method", ValueMatch::Regex(SAFE_METHODS.to_owned()));
         vec![
             Self {
-                when: [method].into_iter().chain(condition).collect(),
+                when: [HeaderMatch::safe_method()].into_iter().chain(condition).collect(),
                 retry: safe,
                 is_from_policy: false,
             },

@@ -57,6 +57,9 @@ fn keepalive(plan: &ClusterPlan) -> Keepalive {
         Keepalive::INSTANCE
     } else if is_application(plan) {
         Keepalive::SLOW
+    } else if plan.http.is_some_and(|pool| pool.accepts_http2()) {
+        // The proxy answers its clients' pings, so only these probes end a stream whose connection is lost.
+        Keepalive::INSTANCE
     } else {
         Keepalive::PEER
     }
@@ -241,6 +244,7 @@ fn dns_cluster_type(plan: &ClusterPlan) -> pb::cluster::ClusterDiscoveryType {
     let config = message!(DnsCluster {
         dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
         dns_failure_refresh_rate: plan.mesh.is_none().then_some(retries),
+        all_addresses_in_single_endpoint: plan.uses_happy_eyeballs,
     });
     pb::cluster::ClusterDiscoveryType::ClusterType(message!(pb::cluster::CustomClusterType {
         name: DNS_CLUSTER_TYPE.to_owned(),

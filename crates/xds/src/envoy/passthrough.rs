@@ -20,11 +20,11 @@ use envoy_types::pb::xds::r#type::matcher::v3::matcher::matcher_list::predicate:
 use envoy_types::pb::xds::r#type::matcher::v3::matcher::matcher_list::{FieldMatcher, Predicate};
 use envoy_types::pb::xds::r#type::matcher::v3::string_matcher::MatchPattern;
 use higuma_model::{message, vip};
-use higuma_policy::plan::{Host, Limit, PassthroughMatch, PassthroughProtocol};
+use higuma_policy::plan::{HeaderMatch, Host, Limit, PassthroughMatch, PassthroughProtocol};
 
 use super::listener::tls_inspector;
 use super::matcher::{first_of, is, predicate, select};
-use super::message::{boolean, cidr, inline_text, pack, seconds, uint32};
+use super::message::{boolean, cidr, header_matcher, inline_text, pack, seconds, uint32};
 use super::{failures, filter, forward_proxy, http, internal};
 use crate::names;
 use crate::plan::{
@@ -36,8 +36,6 @@ use crate::proxy::ListenerRevision;
 const INSPECTION_TIMEOUT_SECS: i64 = 1;
 /// An internal listener refuses such a client anyway, so it can wait longer for a slow one.
 const INTERNAL_INSPECTION_TIMEOUT_SECS: i64 = 5;
-/// Enough for one client to make outlier detection eject an address that is down, and then to reach another.
-const NAMED_SERVER_ATTEMPTS: u32 = 4;
 
 type Allowed = (PassthroughMatch, Arc<str>);
 
@@ -75,9 +73,7 @@ pub(super) fn listener(
             http_chain(entry.port, &unmatched.allowed, plan.revision)
         }
         _ => {
-            let attempts = connect_attempts(entry, plan.revision);
-            let chain = tcp_chain_with_attempts(&Ok(cluster.clone()), attempts);
-            message!(pb::FilterChain { name: chain_name(entry), ..chain })
+            message!(pb::FilterChain { name: chain_name(entry), ..tcp_chain(&Ok(cluster.clone())) })
         }
     };
     for VipRule { address, matches, action, .. } in &unmatched.vips {
@@ -216,23 +212,10 @@ fn conditions(PassthroughMatch { host, port, protocol }: &PassthroughMatch) -> V
     port.into_iter().chain(host).chain(protocol).collect()
 }
 
-/// Returns how often to try to connect. Only a name that the proxy resolves can have another address to try.
-fn connect_attempts(entry: &PassthroughMatch, revision: ListenerRevision) -> u32 {
-    if Unmatched::has_own_lookup(entry) && revision >= ListenerRevision::V2 {
-        NAMED_SERVER_ATTEMPTS
-    } else {
-        1
-    }
-}
-
 pub(super) fn tcp_chain(to: &Result<Arc<str>, Refusal>) -> pb::FilterChain {
-    tcp_chain_with_attempts(to, 1)
-}
-
-fn tcp_chain_with_attempts(to: &Result<Arc<str>, Refusal>, attempts: u32) -> pb::FilterChain {
     // A TCP proxy closes the connection if its cluster does not exist.
     let cluster = to.clone().unwrap_or_else(|_| names::NO_BACKEND.into());
-    let mut proxy = filter::proxy(&cluster, &[(cluster.clone(), 1)], Limit::Never, attempts);
+    let mut proxy = filter::proxy(&cluster, &[(cluster.clone(), 1)], Limit::Never, 1);
     proxy.access_log.extend(to.as_ref().err().copied().map(failures::refused));
     let name = to.as_ref().map_or_else(|refusal| format!("{refusal:?}"), ToString::to_string);
     message!(pb::FilterChain {
@@ -274,13 +257,7 @@ fn http_chain(
             && seen.insert(name);
         let cluster_specifier =
             Some(route::route_action::ClusterSpecifier::Cluster(cluster.to_string()));
-        let retries = connect_attempts(entry, revision) - 1;
-        let retry_policy = (retries > 0).then(|| {
-            message!(route::RetryPolicy {
-                retry_on: "connect-failure".to_owned(),
-                num_retries: uint32(retries),
-            })
-        });
+        let retry_policy = (revision >= ListenerRevision::V2).then(retry_safe_request);
         let action =
             message!(route::RouteAction { cluster_specifier, retry_policy, timeout: seconds(0) });
         is_here.then(|| host(name, route::route::Action::Route(action)))
@@ -297,6 +274,15 @@ fn http_chain(
         validate_clusters: boolean(false),
     });
     message!(pb::FilterChain { name, filters: vec![http::fixed(routes, revision)] })
+}
+
+/// Repeats a safe request once, as its client would if the server had closed an idle connection at that moment.
+fn retry_safe_request() -> route::RetryPolicy {
+    message!(route::RetryPolicy {
+        retry_on: "reset".to_owned(),
+        num_retries: uint32(1),
+        retriable_request_headers: vec![header_matcher(&HeaderMatch::safe_method())],
+    })
 }
 
 /// Adds the listener filters that find the protocol and the server name, if a match needs them.

@@ -65,6 +65,9 @@ pub(crate) struct ClusterPlan {
     pub(crate) probes_peers: bool,
     /// Whether its connections replace the application's own, and so must outlast the same network outages.
     pub(crate) is_passthrough: bool,
+    /// Whether each connection takes the first address of its server's name that answers (RFC 8305). Otherwise each
+    /// address is an endpoint.
+    pub(crate) uses_happy_eyeballs: bool,
     /// Whether its endpoints can include unmeshed ones, to which `tls` does not apply.
     pub(crate) includes_unmeshed: bool,
 }
@@ -193,6 +196,7 @@ impl ClusterPlan {
             stat_name: names::stat(name),
             probes_peers: discovery == Discovery::Eds,
             is_passthrough: false,
+            uses_happy_eyeballs: false,
             includes_unmeshed: false,
             discovery,
             mesh: None,
@@ -296,19 +300,17 @@ impl ClusterPlan {
                     roots: None,
                     filtered_name: proxy.host.filtered_name(host, proxy.key.mesh()),
                 };
-                // The client would have skipped an address of that name that is down.
-                Self {
-                    discovery: Discovery::Servers(vec![server]),
-                    connect_timeout: ClusterSettings::OUTBOUND.connect,
-                    outliers: ClusterSettings::OUTBOUND.outliers,
-                    panic: Some(Panic::LAST_RESORT),
-                    ..cluster
-                }
+                let discovery = Discovery::Servers(vec![server]);
+                Self { discovery, uses_happy_eyeballs: true, ..cluster }
             }
             _ => Self::original_destination(&name.into()),
         };
-        let settings =
+        let mut settings =
             ClusterSettings::new(cluster.connect_timeout, ClusterSettings::OUTBOUND.idle);
+        if cluster.uses_happy_eyeballs {
+            // Only a new connection follows a change of the name's addresses.
+            settings.max_duration = ClusterSettings::OUTBOUND.max_duration;
+        }
         cluster.http = version.map(|version| HttpPool::new(version, &settings));
         // All clients share an HTTP/2 connection, and their own pings do not test it.
         cluster.is_passthrough = version != Some(HttpVersion::Http2);

@@ -60,6 +60,9 @@ async fn restricted_passthrough_spares_an_allowed_cached_address() -> Result<()>
     lab.set_resolv_conf("web", &format!("nameserver {host}\n"))?;
     let _resolver = dnsmasq(&lab, "remote-east", [format!("--address=/{NAME}/{host}")])?;
     lab.up().await?;
+    let drop = "add table ip silent; add chain ip silent input { type filter hook input priority 0; }; \
+                add rule ip silent input tcp dport 7001 drop";
+    lab.exec("closed", "nft").args([drop]).ok().await?;
 
     let args = format!("demo-app --bind {host}:7001 --service a --version a --zone a --instance a");
     let _server =
@@ -458,7 +461,7 @@ async fn keep_alive_client_of_a_wildcard_domain_follows_its_server() -> Result<(
 
 #[tokio::test]
 async fn exact_domain_skips_an_address_that_is_down() -> Result<()> {
-    require!(Namespaces, Binary("curl"), Binary("dnsmasq"));
+    require!(Namespaces, Binary("curl"), Binary("dnsmasq"), Binary("nft"));
     let topology = Topology::new()
         .zone("east", 1)
         .workload("east", Workload::new("web").transparent())
@@ -482,7 +485,8 @@ async fn exact_domain_skips_an_address_that_is_down() -> Result<()> {
 
     instance(&lab, "web", "two.test:7001").await?;
     for _ in 0..10 {
-        curl(&lab, "web", "two.test:7001").args(["--fail"]).ok().await?;
+        // That is less than the proxy's connect timeout.
+        curl(&lab, "web", "two.test:7001").args(["--fail", "--max-time", "4"]).ok().await?;
     }
     lab.finish()
 }
