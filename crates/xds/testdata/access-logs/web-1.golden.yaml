@@ -161,9 +161,9 @@ clusters:
             overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 11
-        keepaliveTime: 30
+        keepaliveInterval: 2
+        keepaliveProbes: 15
+        keepaliveTime: 5
     waitForWarmOnInit: false
 endpoints:
   api:

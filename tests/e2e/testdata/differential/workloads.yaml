@@ -402,8 +402,11 @@
     description: >-
       A client's connect timeout never expires, so it sends its request even to a server that is unreachable. The proxy keeps trying for 10 s.
       **The server can therefore receive a request after its client has given up,** and a client that expects no reply does not notice a loss.
+      Nor can the client avoid an instance that drops its packets. The proxy does, but only if the call outlasts its own connect timeout of 5 s.
     output: sent
-    remedy: Exclude the destination, or make the requests idempotent.
+    remedy: >-
+      Exclude the destination, or make the requests idempotent. For a service, set a `connectionTimeout` in a MeshTimeout that is shorter than
+      its callers' timeouts.
     remedied: send_in_time $EXCLUDED
 
 - name: tcp-keepalive
@@ -453,7 +456,7 @@
       can act as another.** A server that handles one connection at a time hangs, and a POST fails if the server closes its connection just then.
       With HTTP/2, only the clients of one proxy share a connection, and all their requests fail if one makes the server close it.
     output: shared
-    remedy: Declare the port's protocol as `tcp`.
+    remedy: Declare the port's protocol as `tcp`. In a MeshPassthrough, that needs an `IP` or `CIDR` match.
     remedied: count_connections raw.$DOMAIN:8081
 
 - name: server-closes-idle-connection

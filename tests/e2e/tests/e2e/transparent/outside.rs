@@ -60,9 +60,6 @@ async fn restricted_passthrough_spares_an_allowed_cached_address() -> Result<()>
     lab.set_resolv_conf("web", &format!("nameserver {host}\n"))?;
     let _resolver = dnsmasq(&lab, "remote-east", [format!("--address=/{NAME}/{host}")])?;
     lab.up().await?;
-    let drop = "add table ip silent; add chain ip silent input { type filter hook input priority 0; }; \
-                add rule ip silent input tcp dport 7001 drop";
-    lab.exec("closed", "nft").args([drop]).ok().await?;
 
     let args = format!("demo-app --bind {host}:7001 --service a --version a --zone a --instance a");
     let _server =
@@ -460,7 +457,7 @@ async fn keep_alive_client_of_a_wildcard_domain_follows_its_server() -> Result<(
 }
 
 #[tokio::test]
-async fn exact_domain_skips_an_address_that_is_down() -> Result<()> {
+async fn calls_skip_an_address_that_drops_packets() -> Result<()> {
     require!(Namespaces, Binary("curl"), Binary("dnsmasq"), Binary("nft"));
     let topology = Topology::new()
         .zone("east", 1)
@@ -475,6 +472,9 @@ async fn exact_domain_skips_an_address_that_is_down() -> Result<()> {
     }
     let _resolver = dnsmasq(&lab, "remote-east", records)?;
     lab.up().await?;
+    let rules = "add table ip silent; add chain ip silent input { type filter hook input priority 0; }; \
+                add rule ip silent input tcp dport 7001 drop";
+    lab.exec("closed", "nft").args([rules]).ok().await?;
 
     let args = format!("demo-app --bind {host}:7001 --service a --version a --zone a --instance a");
     let server = lab.exec("remote-east", binary()?).args(args.split(' '));
@@ -487,6 +487,20 @@ async fn exact_domain_skips_an_address_that_is_down() -> Result<()> {
     for _ in 0..10 {
         // That is less than the proxy's connect timeout.
         curl(&lab, "web", "two.test:7001").args(["--fail", "--max-time", "4"]).ok().await?;
+    }
+
+    // A service spreads its calls over both addresses, so it needs a shorter connect timeout.
+    let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": "500ms"}}]);
+    lab.apply(&json!({"type": "MeshTimeout", "name": "a", "spec": {"to": to}}).to_string()).await?;
+    let networking = json!({"address": "two.test:7001"});
+    let tags = json!({"kuma.io/service": "two", "kuma.io/protocol": "http"});
+    let external =
+        json!({"type": "ExternalService", "name": "two", "networking": networking, "tags": tags});
+    lab.apply(&external.to_string()).await?;
+
+    instance(&lab, "web", "two.mesh").await?;
+    for _ in 0..10 {
+        curl(&lab, "web", "two.mesh").args(["--fail", "--max-time", "4"]).ok().await?;
     }
     lab.finish()
 }
