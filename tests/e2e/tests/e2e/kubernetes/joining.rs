@@ -177,6 +177,12 @@ async fn follow_guide(namespace: &Namespace<'_>, clients: &Clients) -> Result<()
 
     let inside = Calls::start("meshed", &meshed).await?;
     let outside = Calls::start("unmeshed", &unmeshed).await?;
+    // Its name sorts before that of the guide's policy.
+    let strict = json!({"rules": [{"default": {"mode": "Strict"}}]});
+    let metadata = json!({"name": "default", "labels": {"kuma.io/mesh": "default"}});
+    let strict = json!({"apiVersion": "kuma.io/v1alpha1", "kind": "MeshTLS", "metadata": metadata, "spec": strict});
+    namespace.apply(&strict).await?;
+
     namespace.run_guide("1. Allow its callers").await?;
     namespace.run_guide("2. Restart its pods").await?;
     assert_eq!(namespace.count_sidecars().await?, 2);
