@@ -90,7 +90,7 @@ impl HeaderMatch {
 
 impl Retry {
     /// Retries undelivered requests on other instances, and finally on another priority.
-    pub(crate) fn undelivered() -> Self {
+    pub fn undelivered() -> Self {
         Self {
             conditions: UNDELIVERED.into(),
             status_codes: Vec::new(),

@@ -244,7 +244,6 @@ fn dns_cluster_type(plan: &ClusterPlan) -> pb::cluster::ClusterDiscoveryType {
     let config = message!(DnsCluster {
         dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
         dns_failure_refresh_rate: plan.mesh.is_none().then_some(retries),
-        all_addresses_in_single_endpoint: plan.uses_happy_eyeballs,
     });
     pb::cluster::ClusterDiscoveryType::ClusterType(message!(pb::cluster::CustomClusterType {
         name: DNS_CLUSTER_TYPE.to_owned(),

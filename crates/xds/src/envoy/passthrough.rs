@@ -20,12 +20,14 @@ use envoy_types::pb::xds::r#type::matcher::v3::matcher::matcher_list::predicate:
 use envoy_types::pb::xds::r#type::matcher::v3::matcher::matcher_list::{FieldMatcher, Predicate};
 use envoy_types::pb::xds::r#type::matcher::v3::string_matcher::MatchPattern;
 use higuma_model::{message, vip};
-use higuma_policy::plan::{HeaderMatch, Host, Limit, PassthroughMatch, PassthroughProtocol};
+use higuma_policy::plan::{
+    HeaderMatch, Host, HostSelection, Limit, PassthroughMatch, PassthroughProtocol, Retry,
+};
 
 use super::listener::tls_inspector;
 use super::matcher::{first_of, is, predicate, select};
-use super::message::{boolean, cidr, header_matcher, inline_text, pack, seconds, uint32};
-use super::{failures, filter, forward_proxy, http, internal};
+use super::message::{boolean, cidr, header_matcher, inline_text, pack, seconds};
+use super::{failures, filter, forward_proxy, http, internal, retries};
 use crate::names;
 use crate::plan::{
     AddressFilter, Direction, ListenerPlan, Refusal, Unmatched, VipAction, VipMatch, VipRule,
@@ -36,6 +38,8 @@ use crate::proxy::ListenerRevision;
 const INSPECTION_TIMEOUT_SECS: i64 = 1;
 /// An internal listener refuses such a client anyway, so it can wait longer for a slow one.
 const INTERNAL_INSPECTION_TIMEOUT_SECS: i64 = 5;
+/// Together, these attempts take about as long as the single one of any other passthrough connection.
+const NAMED_SERVER_ATTEMPTS: u32 = 6;
 
 type Allowed = (PassthroughMatch, Arc<str>);
 
@@ -73,7 +77,9 @@ pub(super) fn listener(
             http_chain(entry.port, &unmatched.allowed, plan.revision)
         }
         _ => {
-            message!(pb::FilterChain { name: chain_name(entry), ..tcp_chain(&Ok(cluster.clone())) })
+            let attempts = connect_attempts(entry, plan.revision);
+            let chain = tcp_chain_with_attempts(&Ok(cluster.clone()), attempts);
+            message!(pb::FilterChain { name: chain_name(entry), ..chain })
         }
     };
     for VipRule { address, matches, action, .. } in &unmatched.vips {
@@ -212,10 +218,23 @@ fn conditions(PassthroughMatch { host, port, protocol }: &PassthroughMatch) -> V
     port.into_iter().chain(host).chain(protocol).collect()
 }
 
+/// Returns how often to try to connect. Only a name that the proxy resolves can have another address to try.
+fn connect_attempts(entry: &PassthroughMatch, revision: ListenerRevision) -> u32 {
+    if Unmatched::has_own_lookup(entry) && revision >= ListenerRevision::V2 {
+        NAMED_SERVER_ATTEMPTS
+    } else {
+        1
+    }
+}
+
 pub(super) fn tcp_chain(to: &Result<Arc<str>, Refusal>) -> pb::FilterChain {
+    tcp_chain_with_attempts(to, 1)
+}
+
+fn tcp_chain_with_attempts(to: &Result<Arc<str>, Refusal>, attempts: u32) -> pb::FilterChain {
     // A TCP proxy closes the connection if its cluster does not exist.
     let cluster = to.clone().unwrap_or_else(|_| names::NO_BACKEND.into());
-    let mut proxy = filter::proxy(&cluster, &[(cluster.clone(), 1)], Limit::Never, 1);
+    let mut proxy = filter::proxy(&cluster, &[(cluster.clone(), 1)], Limit::Never, attempts);
     proxy.access_log.extend(to.as_ref().err().copied().map(failures::refused));
     let name = to.as_ref().map_or_else(|refusal| format!("{refusal:?}"), ToString::to_string);
     message!(pb::FilterChain {
@@ -239,49 +258,81 @@ fn http_chain(
     allowed: &[Allowed],
     revision: ListenerRevision,
 ) -> pb::FilterChain {
-    let host = |name: &str, action| {
-        let path_specifier = Some(route::route_match::PathSpecifier::Prefix("/".to_owned()));
-        let r#match = Some(message!(route::RouteMatch { path_specifier }));
-        let routes = vec![message!(route::Route { r#match, action: Some(action) })];
-        let mut domains = vec![name.to_owned()];
-        if name != "*" {
-            domains.push(format!("{name}."));
-        }
-        message!(route::VirtualHost { name: name.to_owned(), domains, routes })
-    };
+    let mut virtual_hosts = Vec::new();
     let mut seen = BTreeSet::new();
-    let hosts = allowed.iter().filter_map(|(entry, cluster)| {
-        let Host::Name(name) = &entry.host else { return None };
-        let is_here = entry.protocol.is_http()
-            && (entry.port.is_none() || entry.port == port)
-            && seen.insert(name);
-        let cluster_specifier =
-            Some(route::route_action::ClusterSpecifier::Cluster(cluster.to_string()));
-        let retry_policy = (revision >= ListenerRevision::V2).then(retry_safe_request);
-        let action =
-            message!(route::RouteAction { cluster_specifier, retry_policy, timeout: seconds(0) });
-        is_here.then(|| host(name, route::route::Action::Route(action)))
-    });
+    for (entry, cluster) in allowed {
+        let Host::Name(name) = &entry.host else { continue };
+        let is_here = entry.protocol.is_http() && (entry.port.is_none() || entry.port == port);
+        if is_here && seen.insert(name) {
+            virtual_hosts.push(virtual_host(name, allowed_routes(entry, cluster, revision)));
+        }
+    }
+
     let body = Some(inline_text("no MeshPassthrough allows this host\n".to_owned()));
     let denied = message!(route::DirectResponseAction { status: 503, body });
+    let denied = any_path(Vec::new(), route::route::Action::DirectResponse(denied));
+    virtual_hosts.push(virtual_host("*", vec![denied]));
+
     let name = format!("meshpassthrough:http:{}", port.unwrap_or_default());
     let routes = message!(route::RouteConfiguration {
         name: name.clone(),
-        virtual_hosts: hosts
-            .chain([host("*", route::route::Action::DirectResponse(denied))])
-            .collect(),
+        virtual_hosts,
         ignore_port_in_host_matching: true,
         validate_clusters: boolean(false),
     });
     message!(pb::FilterChain { name, filters: vec![http::fixed(routes, revision)] })
 }
 
-/// Repeats a safe request once, as its client would if the server had closed an idle connection at that moment.
-fn retry_safe_request() -> route::RetryPolicy {
-    message!(route::RetryPolicy {
-        retry_on: "reset".to_owned(),
-        num_retries: uint32(1),
-        retriable_request_headers: vec![header_matcher(&HeaderMatch::safe_method())],
+fn virtual_host(name: &str, routes: Vec<route::Route>) -> route::VirtualHost {
+    let mut domains = vec![name.to_owned()];
+    if name != "*" {
+        domains.push(format!("{name}."));
+    }
+    message!(route::VirtualHost { name: name.to_owned(), domains, routes })
+}
+
+fn any_path(headers: Vec<route::HeaderMatcher>, action: route::route::Action) -> route::Route {
+    let path_specifier = Some(route::route_match::PathSpecifier::Prefix("/".to_owned()));
+    let r#match = Some(message!(route::RouteMatch { path_specifier, headers }));
+    message!(route::Route { r#match, action: Some(action) })
+}
+
+/// Returns the routes of an allowed HTTP name, which repeat what its client would have repeated.
+fn allowed_routes(
+    entry: &PassthroughMatch,
+    cluster: &str,
+    revision: ListenerRevision,
+) -> Vec<route::Route> {
+    let forward = |retry_policy| {
+        let cluster_specifier =
+            Some(route::route_action::ClusterSpecifier::Cluster(cluster.to_owned()));
+        route::route::Action::Route(message!(route::RouteAction {
+            cluster_specifier,
+            retry_policy,
+            timeout: seconds(0),
+        }))
+    };
+    let max_retries = connect_attempts(entry, revision) - 1;
+
+    let mut routes = Vec::new();
+    if revision >= ListenerRevision::V2 {
+        // The server may close an idle connection just as it is reused.
+        let is_safe = header_matcher(&HeaderMatch::safe_method());
+        routes.push(any_path(vec![is_safe], forward(Some(retry_on("reset", max_retries.max(1))))));
+    }
+    let retry_policy = (max_retries > 0).then(|| retry_on("connect-failure", max_retries));
+    routes.push(any_path(Vec::new(), forward(retry_policy)));
+    routes
+}
+
+fn retry_on(condition: &'static str, max_retries: u32) -> route::RetryPolicy {
+    let default = Retry::undelivered();
+    retries::policy(&Retry {
+        conditions: vec![condition],
+        response_headers: Vec::new(),
+        max_retries,
+        hosts: HostSelection { attempts_per_priority: None, ..default.hosts.clone() },
+        ..default
     })
 }
 

@@ -28,6 +28,9 @@ const INGRESS_CONNECT_TIMEOUT: Duration = Duration::from_millis(750);
 const TIMER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A server can receive a request for this long after its client has given up.
 const PASSTHROUGH_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Connect timeout of each attempt at a passthrough name that the proxy resolves. No policy can change it, and a failure
+/// counts only while its client still waits. It leaves time for one repeated SYN.
+const NAMED_SERVER_CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Connections to a service in other zones are replaced after this many requests, because an ingress
 /// balances connections. Each handshake costs about two milliseconds of CPU time.
 const MAX_REQUESTS_PER_CONNECTION: u32 = 100;
@@ -65,9 +68,6 @@ pub(crate) struct ClusterPlan {
     pub(crate) probes_peers: bool,
     /// Whether its connections replace the application's own, and so must outlast the same network outages.
     pub(crate) is_passthrough: bool,
-    /// Whether each connection takes the first address of its server's name that answers (RFC 8305). Otherwise each
-    /// address is an endpoint.
-    pub(crate) uses_happy_eyeballs: bool,
     /// Whether its endpoints can include unmeshed ones, to which `tls` does not apply.
     pub(crate) includes_unmeshed: bool,
 }
@@ -196,7 +196,6 @@ impl ClusterPlan {
             stat_name: names::stat(name),
             probes_peers: discovery == Discovery::Eds,
             is_passthrough: false,
-            uses_happy_eyeballs: false,
             includes_unmeshed: false,
             discovery,
             mesh: None,
@@ -300,17 +299,19 @@ impl ClusterPlan {
                     roots: None,
                     filtered_name: proxy.host.filtered_name(host, proxy.key.mesh()),
                 };
-                let discovery = Discovery::Servers(vec![server]);
-                Self { discovery, uses_happy_eyeballs: true, ..cluster }
+                // The client would have skipped an address of that name that is down.
+                Self {
+                    discovery: Discovery::Servers(vec![server]),
+                    connect_timeout: NAMED_SERVER_CONNECT_TIMEOUT,
+                    outliers: ClusterSettings::OUTBOUND.outliers,
+                    panic: Some(Panic::LAST_RESORT),
+                    ..cluster
+                }
             }
             _ => Self::original_destination(&name.into()),
         };
-        let mut settings =
+        let settings =
             ClusterSettings::new(cluster.connect_timeout, ClusterSettings::OUTBOUND.idle);
-        if cluster.uses_happy_eyeballs {
-            // Only a new connection follows a change of the name's addresses.
-            settings.max_duration = ClusterSettings::OUTBOUND.max_duration;
-        }
         cluster.http = version.map(|version| HttpPool::new(version, &settings));
         // All clients share an HTTP/2 connection, and their own pings do not test it.
         cluster.is_passthrough = version != Some(HttpVersion::Http2);

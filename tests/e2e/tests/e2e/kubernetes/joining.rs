@@ -189,8 +189,14 @@ async fn follow_guide(namespace: &Namespace<'_>, clients: &Clients) -> Result<()
     inside.check().await.context("while joining")?;
     outside.finish().await.context("while joining")?;
 
+    let permissive = json!({"spec": {"rules": [{"default": {"mode": "Permissive"}}]}});
+    namespace.kubectl(&format!("patch meshtls default --type merge -p '{permissive}'")).await?;
     namespace.run_guide("3. Require mTLS").await?;
     inside.check().await.context("inside the mesh")?;
+    let backend = cluster.run("kubectl get mesh default -o jsonpath={.spec.mtls.enabledBackend}");
+    if !backend.await?.is_empty() {
+        ensure!(unmeshed[0].get("/").await.is_err(), "a call in plaintext has got an answer");
+    }
 
     let keep_alive = Load::start_at("meshed", &clients.meshed.endpoint((abrupt, HTTP_PORT)));
     namespace.run_guide("1. Allow its callers").await?;
