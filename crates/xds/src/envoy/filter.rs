@@ -1,6 +1,7 @@
 //! Network filters for TCP.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use higuma_model::message;
 use envoy_types::pb::envoy::config::core::v3::BackoffStrategy;
@@ -96,12 +97,7 @@ fn config(plan: &FilterPlan) -> (Any, References) {
                 proxy.upstream_connect_mode = UpstreamConnectMode::OnDownstreamTlsHandshake.into();
                 proxy.max_early_data_bytes = uint32(0);
             }
-            proxy.backoff_options = backoff.map(|base| {
-                message!(BackoffStrategy {
-                    base_interval: duration(base),
-                    max_interval: duration(base * 4),
-                })
-            });
+            proxy.backoff_options = backoff.map(connect_backoff);
             proxy.access_log.extend(logs_failures.then(failures::tcp_outbound));
             proxy.access_log.extend(logs.iter().map(access_log::tcp));
             let used = clusters.iter().map(|(name, _)| name.clone());
@@ -115,6 +111,11 @@ pub(super) fn network_rbac(authorization: &Authorization, stat_prefix: &str) -> 
     let RbacRules { rules, shadow } = rbac::build_rules(authorization);
     let stat_prefix = format!("{}.", names::stat(stat_prefix));
     pack(message!(Rbac { rules: Some(rules), shadow_rules: shadow, stat_prefix }))
+}
+
+/// Returns the random pauses between the connection attempts of a TCP proxy.
+pub(super) fn connect_backoff(base: Duration) -> BackoffStrategy {
+    message!(BackoffStrategy { base_interval: duration(base), max_interval: duration(base * 4) })
 }
 
 /// Splits connections across one or more clusters with positive weights. Without an idle timeout,

@@ -12,10 +12,10 @@ use higuma_model::message;
 use higuma_policy::plan::{ConnectionLimits, HealthCheck, HealthProbe, OutlierDetection, Panic};
 use prost::Message as _;
 
-use super::message::{boolean, duration, header, headers, pack, percent, uint32};
+use super::message::{boolean, duration, header, headers, pack, percent, seconds, uint32};
 use super::protocol;
 use crate::names::HEALTH_CHECK_HEADER;
-use crate::plan::ClusterPlan;
+use crate::plan::{ClusterPlan, Discovery};
 
 pub(super) const GRPC_CHECK_PATH: &str = "/grpc.health.v1.Health/Check";
 /// The status of a check that a sidecar keeps from its application. It counts as a success, and applications do not use it.
@@ -30,6 +30,12 @@ pub(super) fn configure(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
     cluster.circuit_breakers = Some(circuit_breakers(plan.limits));
     cluster.outlier_detection = detectors(plan).as_ref().map(outlier_detection);
     cluster.common_lb_config = plan.panic.map(panic);
+    if let Some(config) = &mut cluster.common_lb_config
+        && matches!(plan.discovery, Discovery::Servers(_))
+    {
+        // An ejection would take effect up to a second later, when a call has used up its retries.
+        config.update_merge_window = seconds(0);
+    }
     if let Some(check) = &plan.health_check {
         cluster.health_checks = vec![health_check(check, plan)];
         // An instance that leaves must get no more traffic, although it still passes its checks.

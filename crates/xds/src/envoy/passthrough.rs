@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use envoy_types::pb::envoy::config::core::v3::CidrRange;
 use envoy_types::pb::envoy::config::listener::v3 as pb;
@@ -40,6 +41,8 @@ const INSPECTION_TIMEOUT_SECS: i64 = 1;
 const INTERNAL_INSPECTION_TIMEOUT_SECS: i64 = 5;
 /// Together, these attempts take about as long as the single one of any other passthrough connection.
 const NAMED_SERVER_ATTEMPTS: u32 = 6;
+/// If the only address that works is still ejected, the last attempts must come after the others' ejection.
+const NAMED_SERVER_BACKOFF: Duration = Duration::from_millis(50);
 
 type Allowed = (PassthroughMatch, Arc<str>);
 
@@ -235,6 +238,7 @@ fn tcp_chain_with_attempts(to: &Result<Arc<str>, Refusal>, attempts: u32) -> pb:
     // A TCP proxy closes the connection if its cluster does not exist.
     let cluster = to.clone().unwrap_or_else(|_| names::NO_BACKEND.into());
     let mut proxy = filter::proxy(&cluster, &[(cluster.clone(), 1)], Limit::Never, attempts);
+    proxy.backoff_options = (attempts > 1).then(|| filter::connect_backoff(NAMED_SERVER_BACKOFF));
     proxy.access_log.extend(to.as_ref().err().copied().map(failures::refused));
     let name = to.as_ref().map_or_else(|refusal| format!("{refusal:?}"), ToString::to_string);
     message!(pb::FilterChain {

@@ -162,6 +162,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
+      updateMergeWindow: 0s
     connectTimeout: 5s
     loadAssignment:
       clusterName: pay

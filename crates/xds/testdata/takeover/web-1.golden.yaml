@@ -12,6 +12,7 @@ clusters:
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
+      updateMergeWindow: 0s
     connectTimeout: 5s
     loadAssignment:
       clusterName: cache
