@@ -177,7 +177,7 @@ async fn follow_guide(namespace: &Namespace<'_>, clients: &Clients) -> Result<()
 
     let inside = Calls::start("meshed", &meshed).await?;
     let outside = Calls::start("unmeshed", &unmeshed).await?;
-    // Its name sorts before that of the guide's policy.
+    // The guide's policy must win over this one, in both of its modes.
     let strict = json!({"rules": [{"default": {"mode": "Strict"}}]});
     let metadata = json!({"name": "default", "labels": {"kuma.io/mesh": "default"}});
     let strict = json!({"apiVersion": "kuma.io/v1alpha1", "kind": "MeshTLS", "metadata": metadata, "spec": strict});
