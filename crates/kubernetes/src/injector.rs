@@ -37,6 +37,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::api::{self, Type, split, text};
+use crate::collection::Collection;
 use crate::objects::{ALLOWED_SERVICES, DISABLE_MTLS, Namespace, Retained as _};
 use crate::placement::{NamespaceFlags, Placement, describe};
 use crate::{CONTROL_PLANE_SERVICE, crd, desired};
@@ -267,6 +268,45 @@ impl Injector {
             )
         })
     }
+
+    /// Returns a warning if a policy needs mTLS and its Mesh has none. The Meshes of a zone with a global
+    /// control plane are not objects, so only the control plane can report that there.
+    async fn check_mtls(&self, kind: Kind, policy: &Value) -> Option<String> {
+        let needs_mtls =
+            matches!(kind, Kind::MeshTrafficPermission | Kind::TrafficPermission | Kind::MeshTLS);
+        if !needs_mtls || matches!(self.placement.role, Role::Zone(_)) {
+            return None;
+        }
+
+        let name = self.mesh_of(kind, policy)?;
+        let mesh = Type::of(Kind::Mesh).get(&self.client, "", &name).await.ok()??;
+        if has_mtls(&mesh) || self.has_identity(&name).await? {
+            return None;
+        }
+        Some(format!(
+            "this {kind} is not enforced, because mesh {name} has no mTLS: set mtls.enabledBackend in the Mesh"
+        ))
+    }
+
+    /// Returns the mesh of a valid object.
+    fn mesh_of(&self, kind: Kind, object: &Value) -> Option<String> {
+        let document = self.placement.resource(kind, object)?.ok()?;
+        Some(document.key().mesh().to_owned())
+    }
+
+    /// Returns whether a MeshIdentity gives a mesh mTLS, or `None` if the API server does not tell.
+    async fn has_identity(&self, mesh: &str) -> Option<bool> {
+        let kind = Kind::MeshIdentity;
+        let identities = Collection::new(&self.client, Type::of(kind), &self.placement.namespace);
+
+        let mut is_found = false;
+        let listed = identities.list(|identity| {
+            let identity = serde_json::to_value(identity).unwrap_or_default();
+            is_found |= self.mesh_of(kind, &identity).is_some_and(|name| name == mesh);
+        });
+        listed.await.ok()?;
+        Some(is_found)
+    }
 }
 
 async fn inject(State(injector): State<Arc<Injector>>, review: Review) -> Review {
@@ -410,6 +450,7 @@ async fn validate(State(injector): State<Arc<Injector>>, review: Review) -> Revi
             Some(result) => {
                 let mut warnings = result.map_err(|reason| anyhow!("invalid {kind}: {reason}"))?;
                 warnings.extend(injector.check_implied_mesh(namespace, &object).await);
+                warnings.extend(injector.check_mtls(kind, &object).await);
                 warnings
             }
             None if placement.role != Role::Global || placement.is_system(namespace) => Vec::new(),

@@ -96,4 +96,4 @@ pub use transaction::{
 };
 pub use validate::{ValidatedSpec, check, count_values, escape_dots, is_dns_label, unescape_dots};
 pub use violation::{MAX_VIOLATIONS, Violation};
-pub use warnings::{change_warnings, plan_warnings, unmatched_references};
+pub use warnings::{change_warnings, plan_warnings, unenforced_permissions, unmatched_references};

@@ -14,7 +14,9 @@ use higuma_api::query::{Query, QueryError, RetainedResources, Versions, ZoneHeal
 use higuma_api::quota::QuotaUsage;
 use higuma_kubernetes::Watcher;
 use higuma_model::spec::ZoneInsight;
-use higuma_model::{Key, Kind, Owner, Role, Snapshot, labels, unmatched_references};
+use higuma_model::{
+    Key, Kind, Owner, Role, Snapshot, labels, unenforced_permissions, unmatched_references,
+};
 use higuma_store::{ProbedCluster, WriteError};
 
 use crate::api::{Api, now};
@@ -656,6 +658,10 @@ fn policies(state: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut total_bytes = 0;
     for mesh in meshes {
+        if let Some(message) = unenforced_permissions(state, mesh) {
+            findings.push(finding(Status::Warning, message, "set mtls.enabledBackend in the Mesh"));
+        }
+
         total_bytes += proxy_bytes(mesh);
         if total_bytes > MAX_PROXY_BYTES {
             let message =

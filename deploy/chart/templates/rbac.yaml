@@ -41,6 +41,9 @@ kind: ClusterRole
 metadata: {name: {{ $clusterWide }}-injector, labels: {{ template "higuma.labels" $ }}}
 rules:
   - {apiGroups: [""], resources: [namespaces], verbs: [get]}
+  {{- if $ownsMeshes }}
+  - {apiGroups: [kuma.io], resources: [meshes], verbs: [get]}
+  {{- end }}
   {{- if not $isGlobal }}
   - {apiGroups: [""], resources: [resourcequotas, limitranges], verbs: [list]}
   {{- end }}
@@ -56,6 +59,9 @@ rules:
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
   - {apiGroups: [""], resources: [secrets], resourceNames: [higuma-ca, higuma-tls], verbs: [get, update]}
   - {apiGroups: [""], resources: [secrets], resourceNames: [higuma-join], verbs: [get]}
+  {{- if $ownsMeshes }}
+  - {apiGroups: [kuma.io], resources: [meshidentities], verbs: [list]}
+  {{- end }}
   {{- if $isGlobal }}
   - {apiGroups: [""], resources: [services], resourceNames: [higuma-global-zone-sync], verbs: [get]}
   {{- else }}

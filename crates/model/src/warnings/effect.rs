@@ -74,17 +74,42 @@ fn is_permission(policy: &Resource) -> bool {
     matches!(policy.key.kind(), Kind::TrafficPermission | Kind::MeshTrafficPermission)
 }
 
+fn is_strict_tls(policy: &Resource) -> bool {
+    policy.key.kind() == Kind::MeshTLS
+        && policy.spec.json().is_some_and(|json| json.contains("\"Strict\""))
+}
+
 fn unenforced(state: &Snapshot, policy: &Resource) -> Option<String> {
-    let name = is_permission(policy).then(|| policy.key.mesh())?;
+    if !is_permission(policy) && !is_strict_tls(policy) {
+        return None;
+    }
+
+    let name = policy.key.mesh();
     match state.mtls_target(name)?.mode() {
         None => Some(format!(
             "is not enforced, because mesh {name} has no mTLS. Set mtls.enabledBackend in the Mesh"
         )),
-        Some(MtlsMode::Permissive) => Some(format!(
+        Some(MtlsMode::Permissive) if is_permission(policy) => Some(format!(
             "is not enforced for plaintext callers while mesh {name} is in PERMISSIVE mode"
         )),
-        Some(MtlsMode::Strict) => None,
+        Some(_) => None,
     }
+}
+
+/// Returns a warning if a mesh has permissions but no mTLS.
+pub fn unenforced_permissions(state: &Snapshot, mesh: &str) -> Option<String> {
+    if state.mtls_target(mesh)?.mode().is_some() {
+        return None;
+    }
+
+    let kinds = [Kind::MeshTrafficPermission, Kind::TrafficPermission];
+    let mut permissions = kinds.into_iter().flat_map(|kind| state.in_mesh(kind, mesh));
+    let example = permissions.find(|policy| !policy.has_shadow_label())?;
+    Some(format!(
+        "mesh {mesh} has no mTLS, so it enforces no permission, such as {} {}",
+        example.key.kind(),
+        example.display_name()
+    ))
 }
 
 fn trusts_zone_tag(_: &Snapshot, policy: &Resource) -> Option<String> {

@@ -14,6 +14,8 @@ use higuma_policy::services::{ExternalService, MultiZoneService};
 use crate::spec::{Dataplane, Mesh, MeshServicesMode, MtlsMode};
 use crate::{Key, Kind, Snapshot, labels};
 
+pub use effect::unenforced_permissions;
+
 /// Maximum number of warnings per category.
 const MAX_LINES: usize = 10;
 

@@ -117,6 +117,13 @@ impl<K: Ord + Clone> Policies<K> {
         Some(selection.build()).filter(|selection| !selection.0.is_empty())
     }
 
+    /// Returns the MeshTLS policies that set the mode `Strict`.
+    pub fn requiring_mtls(&self) -> impl Iterator<Item = &Arc<Policy>> {
+        self.whole
+            .values()
+            .filter(|policy| policy.kind.name == "MeshTLS" && policy.has_value("Strict"))
+    }
+
     pub fn values(&self) -> impl Iterator<Item = &Arc<Policy>> {
         self.all.values()
     }

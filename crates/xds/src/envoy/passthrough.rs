@@ -77,7 +77,7 @@ pub(super) fn listener(
     };
     let allowed_chain = |entry: &PassthroughMatch, cluster: &Arc<str>| match &entry.host {
         Host::Name(_) if entry.protocol.is_http() => {
-            http_chain(entry.port, &unmatched.allowed, plan.revision)
+            http_chain(entry.port, unmatched, plan.revision)
         }
         _ => {
             let attempts = connect_attempts(entry, plan.revision);
@@ -259,16 +259,17 @@ fn resolving_chain(name: &str, filter: &AddressFilter, plan: &ListenerPlan) -> p
 /// Builds the chain for all HTTP names of a port, or for those without one.
 fn http_chain(
     port: Option<u16>,
-    allowed: &[Allowed],
+    unmatched: &Unmatched,
     revision: ListenerRevision,
 ) -> pb::FilterChain {
     let mut virtual_hosts = Vec::new();
     let mut seen = BTreeSet::new();
-    for (entry, cluster) in allowed {
+    for (entry, cluster) in &unmatched.allowed {
         let Host::Name(name) = &entry.host else { continue };
         let is_here = entry.protocol.is_http() && (entry.port.is_none() || entry.port == port);
         if is_here && seen.insert(name) {
-            virtual_hosts.push(virtual_host(name, allowed_routes(entry, cluster, revision)));
+            let routes = allowed_routes(entry, cluster, unmatched, revision);
+            virtual_hosts.push(virtual_host(name, routes));
         }
     }
 
@@ -305,6 +306,7 @@ fn any_path(headers: Vec<route::HeaderMatcher>, action: route::route::Action) ->
 fn allowed_routes(
     entry: &PassthroughMatch,
     cluster: &str,
+    unmatched: &Unmatched,
     revision: ListenerRevision,
 ) -> Vec<route::Route> {
     let forward = |retry_policy| {
@@ -319,7 +321,7 @@ fn allowed_routes(
     let max_retries = connect_attempts(entry, revision) - 1;
 
     let mut routes = Vec::new();
-    if revision >= ListenerRevision::V2 {
+    if revision >= ListenerRevision::V2 && !unmatched.skips_default_retries {
         // The server may close an idle connection just as it is reused.
         let is_safe = header_matcher(&HeaderMatch::safe_method());
         routes.push(any_path(vec![is_safe], forward(Some(retry_on("reset", max_retries.max(1))))));

@@ -76,7 +76,9 @@ impl Sidecar<'_> {
         vips.retain(|rule| matches!(rule.matches, VipMatch::Passthrough(_)));
         all.vips.retain(|rule| rule.stage == VipStage::Accepted);
 
-        let inspected = Unmatched { vips, allowed, ..Unmatched::new(others) };
+        let skips_default_retries = self.mesh.context.skips_default_retries;
+        let inspected =
+            Unmatched { vips, allowed, skips_default_retries, ..Unmatched::new(others) };
         let handler = Handler::Redirected(inspected);
         let listener = ListenerPlan {
             is_internal: true,

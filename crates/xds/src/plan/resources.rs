@@ -267,6 +267,8 @@ pub(crate) struct Unmatched {
     pub(crate) vips: Vec<VipRule>,
     /// Allowed destinations, each with its cluster.
     pub(crate) allowed: Vec<(PassthroughMatch, Arc<str>)>,
+    /// Whether a safe request to an allowed HTTP name is sent only once, like any other.
+    pub(crate) skips_default_retries: bool,
     /// The cluster for all others, or the reason they are refused.
     pub(crate) others: Result<Arc<str>, Refusal>,
 }
@@ -283,6 +285,7 @@ impl Unmatched {
             pods: PodsByPorts::new(),
             vips: Vec::new(),
             allowed: Vec::new(),
+            skips_default_retries: false,
             others,
         }
     }

@@ -18,6 +18,7 @@ use super::catalog::{Catalog, JoinedPorts};
 use super::cluster::ClosedIps;
 use super::scope::{Callers, RouteReach, Scope};
 use super::service::{InstanceId, Members, Service, ServiceFacts};
+use crate::plan::policy_key;
 use crate::proxy::Problem;
 
 /// A MeshTrust.
@@ -128,6 +129,22 @@ impl MeshWorld {
     /// Returns the problems of the MeshTrusts that no proxy gets.
     pub(super) fn skipped_trusts(&self, zone: &str) -> impl Iterator<Item = Problem> {
         self.trusts.iter().filter_map(|(key, trust)| self.trust_problem(zone, key, trust))
+    }
+
+    /// Returns the problems of the strict MeshTLS policies, if the mesh `name` has no mTLS.
+    pub(super) fn skipped_tls_policies(&self, name: &str, zone: &str) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        if self.mtls_target().is_none_or(|target| target.takes_tls) {
+            return problems;
+        }
+
+        let message = format!(
+            "its proxies accept plaintext, because mesh {name} has no mTLS: set mtls.enabledBackend in the Mesh"
+        );
+        for policy in self.policies.requiring_mtls().filter(|policy| policy.reaches_zone(zone)) {
+            problems.push(Problem::skipped(&policy_key(name, policy.name()), &message));
+        }
+        problems
     }
 
     fn trust_problem(&self, zone: &str, key: &Key, trust: &Trust) -> Option<Problem> {

@@ -75,6 +75,19 @@ fn warns_about_permission_without_mtls() {
 }
 
 #[test]
+fn warns_about_strict_tls_without_mtls() {
+    let tls = |mode: &str| {
+        let spec = json!({"rules": [{"default": {"mode": mode}}]});
+        policy(Kind::MeshTLS, "a", &spec.to_string())
+    };
+    let plaintext = snapshot([mesh("default").resource(Owner::Global, 1)]);
+
+    assert_only(&warnings_for(&plaintext, tls("Strict")), "mesh default has no mTLS");
+    assert_eq!(warnings_for(&plaintext, tls("Permissive")), [""; 0]);
+    assert_eq!(warnings_for(&snapshot([strict_mesh()]), tls("Strict")), [""; 0]);
+}
+
+#[test]
 fn warns_about_trusting_zone_tag() {
     let state = snapshot([strict_mesh()]);
     let east = json!({"kind": "MeshSubset", "tags": {"kuma.io/zone": "east"}});

@@ -25,6 +25,37 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Checks that policies are not reported as enforced in the chart's Mesh, which has no mTLS.
+pub(super) async fn check_without_mtls(cluster: &Cluster) -> Result<()> {
+    let namespace = Namespace::create(cluster, "unenforced").await?;
+    let deny = json!({"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}});
+    let policies = [
+        ("MeshTrafficPermission", json!({"from": [deny]})),
+        ("MeshTLS", json!({"rules": [{"default": {"mode": "Strict"}}]})),
+    ];
+    for (kind, spec) in policies {
+        let metadata = json!({"name": "test", "namespace": namespace.name});
+        let policy = json!({"apiVersion": "kuma.io/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec});
+        let output = cluster.sh("kubectl apply -f -").stdin(&policy.to_string()).ok().await?;
+        output.assert_stderr(&format!(
+            "this {kind} is not enforced, because mesh default has no mTLS"
+        ));
+    }
+
+    let reason = r#"{.status.conditions[?(@.type=="Converged")].reason}"#;
+    let get_reason = format!("kubectl -n unenforced get meshtls test -o jsonpath='{reason}'");
+    cluster.wait_for(&get_reason, "Skipped").await?;
+    let report =
+        cluster.wait_for(&format!("{HIGUMA} check"), "its proxies accept plaintext").await?;
+    ensure!(
+        report.contains("enforces no permission, such as MeshTrafficPermission test"),
+        "{report}"
+    );
+
+    namespace.kubectl("delete meshtls,meshtrafficpermission --all").await?;
+    namespace.delete().await
+}
+
 /// Installs a zone, and does the same without mTLS and with MeshServices.
 pub(super) async fn check_all_modes(cluster: &Cluster) -> Result<()> {
     cluster
@@ -191,12 +222,16 @@ async fn follow_guide(namespace: &Namespace<'_>, clients: &Clients) -> Result<()
 
     let permissive = json!({"spec": {"rules": [{"default": {"mode": "Permissive"}}]}});
     namespace.kubectl(&format!("patch meshtls default --type merge -p '{permissive}'")).await?;
-    namespace.run_guide("3. Require mTLS").await?;
-    inside.check().await.context("inside the mesh")?;
     let backend = cluster.run("kubectl get mesh default -o jsonpath={.spec.mtls.enabledBackend}");
-    if !backend.await?.is_empty() {
+    if backend.await?.is_empty() {
+        let error =
+            namespace.run_guide("3. Require mTLS").await.err().context("the step passes")?;
+        ensure!(format!("{error:#}").contains("mesh default has no mTLS"), "{error:#}");
+    } else {
+        namespace.run_guide("3. Require mTLS").await?;
         ensure!(unmeshed[0].get("/").await.is_err(), "a call in plaintext has got an answer");
     }
+    inside.check().await.context("inside the mesh")?;
 
     let keep_alive = Load::start_at("meshed", &clients.meshed.endpoint((abrupt, HTTP_PORT)));
     namespace.run_guide("1. Allow its callers").await?;

@@ -33,6 +33,7 @@ async fn standalone_zone_runs_workloads() -> Result<()> {
     with_cluster(async |cluster| {
         pod_security::install(cluster).await?;
         cluster.wait_for("kubectl get mesh default", "True").await?;
+        joining::check_without_mtls(cluster).await?;
         cluster.apply("mesh.yaml", MESH).await?;
         cluster.namespace("shop").await?;
         pod_security::check(cluster).await?;

@@ -457,6 +457,42 @@ async fn keep_alive_client_of_a_wildcard_domain_follows_its_server() -> Result<(
 }
 
 #[tokio::test]
+async fn request_to_a_domain_has_the_default_retries_of_its_mesh() -> Result<()> {
+    require!(Namespaces, Binary("curl"));
+    let topology =
+        Topology::new().zone("east", 1).workload("east", Workload::new("web").transparent());
+    let lab = Lab::namespaces(topology).await?;
+    let host = lab.address("remote-east")?;
+    let matches = json!([{"type": "Domain", "value": "*.example.test", "protocol": "http"}]);
+    lab.apply(&passthrough(&matches)).await?;
+
+    // The server closes each connection without a response.
+    let listener = lab.endpoint("remote-east", "remote-east", 7001)?.listen()?;
+    let count_attempts = async || {
+        let url = "a.example.test:7001";
+        let call = curl(&lab, "web", url).args(["--resolve", &format!("{url}:{host}")]).ok();
+        let mut call = std::pin::pin!(call);
+
+        let mut attempts = 0;
+        loop {
+            tokio::select! {
+                accepted = listener.accept() => {
+                    let (socket, _) = accepted?;
+                    socket.readable().await?;
+                    attempts += 1;
+                }
+                output = &mut call => return output.map(|_| attempts),
+            }
+        }
+    };
+    assert_eq!(count_attempts().await?, 2);
+
+    lab.apply(&format!("{MTLS_MESH}skipCreatingInitialPolicies: [MeshRetry]\n")).await?;
+    assert_eq!(count_attempts().await?, 1);
+    lab.finish()
+}
+
+#[tokio::test]
 async fn calls_skip_an_address_that_drops_packets() -> Result<()> {
     require!(Namespaces, Binary("curl"), Binary("dnsmasq"), Binary("nft"));
     let topology = Topology::new()
