@@ -345,7 +345,7 @@ fn probe_client() -> reqwest::ClientBuilder {
 fn probe_headers(declared: &[(String, String)], user_agent: HeaderValue) -> Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (name, value) in declared {
-        headers.append(name.parse::<HeaderName>()?, value.parse()?);
+        headers.append(name.parse::<HeaderName>()?, HeaderValue::from_bytes(value.as_bytes())?);
     }
 
     headers.entry(header::USER_AGENT).or_insert(user_agent);
@@ -421,13 +421,13 @@ mod tests {
         };
 
         higuma_serve::install_crypto_provider();
-        let declared = [("x-token".to_owned(), "t".to_owned())];
+        let declared = [("x-token".to_owned(), "é".to_owned())];
         let headers = probe_headers(&declared, HeaderValue::from_static("kube-probe/1.34"));
         let request = probe_client().build().unwrap().get(url).headers(headers.unwrap());
 
         let (head, response) = tokio::join!(serve, request.send());
         assert_eq!(response.unwrap().status(), StatusCode::OK);
-        for line in ["X-Token: t", "User-Agent: kube-probe/1.34", "Connection: close"] {
+        for line in ["X-Token: é", "User-Agent: kube-probe/1.34", "Connection: close"] {
             assert!(head.contains(line), "{head}");
         }
     }

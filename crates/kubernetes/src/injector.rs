@@ -317,9 +317,10 @@ async fn inject(State(injector): State<Arc<Injector>>, review: Review) -> Review
         let limits = &injector.sidecar.quota_limits;
         let adapted =
             quota::adapt_resources(&injector.client, injection.namespace, limits, &mut injected);
-        if let Err(error) = adapted.await {
-            warnings
-                .push(format!("the sidecar may lack the limits that a quota requires: {error}"));
+        match adapted.await {
+            Ok(warning) => warnings.extend(warning),
+            Err(error) => warnings
+                .push(format!("the sidecar may lack the limits that a quota requires: {error}")),
         }
 
         Ok((replace_changed_fields(&pod, &injected), warnings))

@@ -150,7 +150,7 @@ pub(crate) struct Settings {
     #[arg(long, env = "HIGUMA_RESOURCES", value_name = "JSON", default_value = "{}")]
     #[arg(value_parser = |text: &str| serde_json::from_str::<Value>(text))]
     pub(crate) resources: Value,
-    /// Limits of the injected containers, if a ResourceQuota requires them and nothing else sets them
+    /// Limits of the injected containers, if the namespace imposes limits and nothing else sets them
     #[arg(long, env = "HIGUMA_QUOTA_LIMITS", value_name = "JSON", default_value = "{}")]
     #[arg(value_parser = |text: &str| serde_json::from_str::<Value>(text))]
     pub(crate) quota_limits: Value,

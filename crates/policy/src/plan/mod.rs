@@ -28,9 +28,9 @@ pub use retry::{
     UNDELIVERED_HEADER,
 };
 pub use route::{
-    Action, Backend, Forward, HeaderChanges, HeaderMatch, HeaderUpdate, HostRewrite, Mirror,
-    PathMatch, PathRewrite, Redirect, RegexReplace, RequestMatch, RoutePlan, RuleId, TAGS_HEADER,
-    ValueMatch,
+    Action, Backend, CERTIFICATE_HEADER, Forward, HeaderChanges, HeaderMatch, HeaderUpdate,
+    HostRewrite, Mirror, PathMatch, PathRewrite, Redirect, RegexReplace, RequestMatch, RoutePlan,
+    RuleId, TAGS_HEADER, ValueMatch,
 };
 
 use crate::GoDuration;

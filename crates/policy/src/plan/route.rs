@@ -10,7 +10,8 @@ use crate::policy::PolicyName;
 /// Matches a path with a `.` or `..` segment, also percent-encoded or with path parameters.
 const DOT_SEGMENT: &str = r"(?i).*(/|\\|%2f|%5c)(\.|%2e){1,2}((/|\\|;|%2f|%5c).*)?";
 
-const CERTIFICATE_HEADER: &str = "x-forwarded-client-cert";
+/// Lists the URIs in the certificates of an inbound and of its client.
+pub const CERTIFICATE_HEADER: &str = "x-forwarded-client-cert";
 /// Carries the tags of a client, as in Kuma: `&KEY=VALUE,VALUE&&KEY=VALUE&`.
 pub const TAGS_HEADER: &str = "x-kuma-tags";
 

@@ -413,15 +413,18 @@ fn http_options(pool: &HttpPool, plan: &ClusterPlan) -> (String, Any) {
             protocol_config: Some(config),
         })),
     };
+    let http_filters = if is_application(plan) {
+        super::http::shorten_client_certificate()
+    } else if pool.accepts_http2() && has_only_tls_servers(plan) {
+        super::http::use_https_scheme()
+    } else {
+        Vec::new()
+    };
     let options = message!(http::HttpProtocolOptions {
         common_http_protocol_options: Some(common),
         outlier_detection: health::failed_responses(plan),
         upstream_protocol_options: Some(protocol),
-        http_filters: if pool.accepts_http2() && has_only_tls_servers(plan) {
-            super::http::use_https_scheme()
-        } else {
-            Vec::new()
-        },
+        http_filters,
     });
     ("envoy.extensions.upstreams.http.v3.HttpProtocolOptions".to_owned(), pack(options))
 }

@@ -17,7 +17,7 @@ use envoy_types::pb::envoy::extensions::http::original_ip_detection::custom_head
 use envoy_types::pb::google::protobuf::Any;
 use higuma_api::TERMINATION_FILE_VARIABLE;
 use higuma_model::message;
-use higuma_policy::plan::UNDELIVERED_HEADER;
+use higuma_policy::plan::{CERTIFICATE_HEADER, UNDELIVERED_HEADER};
 
 use super::health::{GRPC_CHECK_PATH, SKIPPED_CHECK_STATUS};
 use super::message::{ads, header, inline_text, pack, seconds, uint32};
@@ -107,9 +107,46 @@ pub(super) fn use_https_scheme() -> Vec<hcm::HttpFilter> {
   request:headers():replace(":scheme", "https")
 end
 "#;
-    let lua = message!(Lua { default_source_code: Some(inline_text(code.to_owned())) });
+    upstream_script("higuma.filters.http.scheme", code.to_owned())
+}
+
+/// Returns the filters of an application's cluster, which bound the header that describes the client's certificate.
+///
+/// Envoy lists every URI of both proxies, and so each of their tags. Servers such as nginx and Tomcat reject a request
+/// at 8 KiB, which a pod with 45 ports reaches. Routes match the whole header, so this must follow the router. Only
+/// whole entries are dropped, because the start of one identity can be another.
+pub(super) fn shorten_client_certificate() -> Vec<hcm::HttpFilter> {
+    const MAX_BYTES: usize = 3 << 10;
+
+    let code = format!(
+        r#"function envoy_on_request(request)
+  local details = request:headers():get("{CERTIFICATE_HEADER}")
+  if not details or #details <= {MAX_BYTES} then
+    return
+  end
+
+  local kept, bytes, has_uri = {{}}, 0, false
+  for entry in details:gmatch("[^;]+") do
+    if #kept == 0 or entry:sub(1, 3) ~= "By=" then
+      bytes = bytes + #entry + 1
+      if bytes > {MAX_BYTES} and has_uri then
+        break
+      end
+      kept[#kept + 1] = entry
+      has_uri = entry:sub(1, 4) == "URI="
+    end
+  end
+  request:headers():replace("{CERTIFICATE_HEADER}", table.concat(kept, ";"))
+end
+"#
+    );
+    upstream_script("higuma.filters.http.client_certificate", code)
+}
+
+fn upstream_script(name: &str, code: String) -> Vec<hcm::HttpFilter> {
+    let lua = message!(Lua { default_source_code: Some(inline_text(code)) });
     vec![
-        http_filter("higuma.filters.http.scheme", pack(lua)),
+        http_filter(name, pack(lua)),
         http_filter("envoy.filters.http.upstream_codec", pack(UpstreamCodec::default())),
     ]
 }

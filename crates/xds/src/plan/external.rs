@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use higuma_model::spec::EGRESS_IDENTITY;
 use higuma_model::{Key, fnv1a};
-use higuma_policy::plan::{Access, ClusterSettings, Limit, RETRY_POLICY_HEADER, TAGS_HEADER};
+use higuma_policy::plan::{
+    Access, CERTIFICATE_HEADER, ClusterSettings, Limit, RETRY_POLICY_HEADER, TAGS_HEADER,
+};
 use higuma_policy::services::{ExternalEndpoint, Origination, Pem};
 use higuma_policy::{Destination, Protocol};
 
@@ -18,7 +20,7 @@ use crate::world::{External, Service, ServiceFacts, Takeover};
 
 /// Request headers that describe the mesh, and must not leave it.
 pub(crate) const PRIVATE_HEADERS: &[&str] =
-    &[TAGS_HEADER, RETRY_POLICY_HEADER, names::HEALTH_CHECK_HEADER, "x-forwarded-client-cert"];
+    &[TAGS_HEADER, RETRY_POLICY_HEADER, names::HEALTH_CHECK_HEADER, CERTIFICATE_HEADER];
 
 /// A server outside the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

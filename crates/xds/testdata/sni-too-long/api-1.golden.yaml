@@ -29,6 +29,35 @@ clusters:
         explicitHttpConfig:
           httpProtocolOptions:
             enableTrailers: true
+        httpFilters:
+        - name: higuma.filters.http.client_certificate
+          typedConfig:
+            "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
+            defaultSourceCode:
+              inlineString: |
+                function envoy_on_request(request)
+                  local details = request:headers():get("x-forwarded-client-cert")
+                  if not details or #details <= 3072 then
+                    return
+                  end
+
+                  local kept, bytes, has_uri = {}, 0, false
+                  for entry in details:gmatch("[^;]+") do
+                    if #kept == 0 or entry:sub(1, 3) ~= "By=" then
+                      bytes = bytes + #entry + 1
+                      if bytes > 3072 and has_uri then
+                        break
+                      end
+                      kept[#kept + 1] = entry
+                      has_uri = entry:sub(1, 4) == "URI="
+                    end
+                  end
+                  request:headers():replace("x-forwarded-client-cert", table.concat(kept, ";"))
+                end
+        - name: envoy.filters.http.upstream_codec
+          typedConfig:
+            "@type": >-
+              type.googleapis.com/envoy.extensions.filters.http.upstream_codec.v3.UpstreamCodec
     upstreamBindConfig:
       socketOptions:
       - intValue: "1"

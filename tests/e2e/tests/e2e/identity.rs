@@ -18,6 +18,37 @@ async fn client_certificate(lab: &Lab) -> Result<String> {
 }
 
 #[tokio::test]
+async fn many_tags_do_not_enlarge_requests() -> Result<()> {
+    let with_tags = |mut workload: Workload| {
+        for number in 0..50 {
+            workload = workload.tag(&format!("tags.example.com/tag-{number:02}"), &"v".repeat(60));
+        }
+        workload.tag("zulu", "last")
+    };
+    let topology = Topology::new()
+        .zone("east", 1)
+        .workload("east", with_tags(Workload::new("web").upstream("billing")))
+        .workload("east", with_tags(Workload::new("billing")));
+    let lab = Lab::loopback(topology).await?;
+
+    let header = client_certificate(&lab).await?;
+    ensure!(header.len() < 4 << 10, "it has {} bytes", header.len());
+    let (own, callers) = header.split_once(";Hash=").context("it has no hash")?;
+    assert_eq!(own, "\"By=spiffe://default/billing");
+    ensure!(callers.contains(";URI=spiffe://default/web;"), "{callers}");
+    ensure!(callers.ends_with(&format!("/{}\"", "v".repeat(60))), "{callers}");
+
+    // Policies still see a tag that the application does not.
+    let caller = json!({"kind": "MeshSubset", "tags": {"zulu": "last"}});
+    let abort = json!({"http": [{"abort": {"httpStatus": 418, "percentage": 100}}]});
+    let spec = json!({"from": [{"targetRef": caller, "default": abort}]});
+    lab.apply(&json!({"type": "MeshFaultInjection", "name": "a", "spec": spec}).to_string())
+        .await?;
+    assert_eq!(lab.upstream("web", "billing")?.get("/").await?.status, 418);
+    lab.finish()
+}
+
+#[tokio::test]
 async fn mesh_moves_to_identities_under_load() -> Result<()> {
     require!(Binary("curl"));
     let topology = Topology::new().globals(1).zone("east", 1).zone("west", 1).ingress("west");

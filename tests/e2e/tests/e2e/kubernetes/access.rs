@@ -168,10 +168,11 @@ async fn check_quota_on_limits(cluster: &Cluster) -> Result<()> {
     cluster.wait_for("kubectl -n team get quota limits -o yaml", "used").await?;
     assert_eq!(sidecar_limits().await?, json!({"cpu": "1", "memory": "512Mi"}));
 
-    let spec =
-        json!({"limits": [{"type": "Container", "min": {"cpu": "30m"}, "max": {"cpu": "200m"}}]});
+    let max = json!({"cpu": "200m", "memory": "256Mi"});
+    let limits = json!({"type": "Container", "min": {"cpu": "30m"}, "max": max, "default": {"memory": "128Mi"}});
+    let spec = json!({"limits": [limits]});
     let range = json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "small"}, "spec": spec});
     cluster.sh("kubectl -n team create -f -").stdin(&range.to_string()).ok().await?;
-    let expected = json!({"cpu": "200m", "memory": "512Mi"});
+    let expected = json!({"cpu": "200m", "memory": "256Mi"});
     wait_eq("the sidecar's limits", expected, sidecar_limits).await
 }
