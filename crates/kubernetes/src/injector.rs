@@ -302,7 +302,11 @@ impl Injector {
         let mut is_found = false;
         let listed = identities.list(|identity| {
             let identity = serde_json::to_value(identity).unwrap_or_default();
-            is_found |= self.mesh_of(kind, &identity).is_some_and(|name| name == mesh);
+            let spec = &identity["spec"];
+            let issues_certificates =
+                spec["provider"].is_object() && spec["selector"]["dataplane"].is_object();
+            is_found |= issues_certificates
+                && self.mesh_of(kind, &identity).is_some_and(|name| name == mesh);
         });
         listed.await.ok()?;
         Some(is_found)

@@ -5897,9 +5897,7 @@ spec:
                           description: >-
                             The cipher suites for TLS 1.2. Only for the whole mesh. Workload keys need an
                             ECDSA suite.
-                      description: >-
-                        The TLS settings. They have no effect in a mesh without mTLS, where a strict
-                        policy is reported as skipped.
+                      description: "The TLS settings. They have no effect in a mesh without mTLS, where any but `mode: Permissive` are reported as skipped."
                 description: Settings for inbound traffic (Kuma 2).
               rules:
                 type: array
@@ -5934,9 +5932,7 @@ spec:
                           description: >-
                             The cipher suites for TLS 1.2. Only for the whole mesh. Workload keys need an
                             ECDSA suite.
-                      description: >-
-                        The TLS settings. They have no effect in a mesh without mTLS, where a strict
-                        policy is reported as skipped.
+                      description: "The TLS settings. They have no effect in a mesh without mTLS, where any but `mode: Permissive` are reported as skipped."
                 description: Settings for inbound traffic.
             description: The proxies that the policy selects, and their settings.
           labelsGeneration:

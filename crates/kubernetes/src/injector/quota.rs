@@ -11,10 +11,35 @@ use serde_json::{Value, json};
 
 use super::cni::VALIDATION;
 use super::pod::{INIT, SIDECAR};
-use crate::api::{Type, text};
+use crate::api::{Type, items, text};
 
 /// A namespace rarely has more than one object of each kind.
 const MAX_OBJECTS: u32 = 8;
+
+#[derive(Debug, Clone, Copy)]
+enum Resource {
+    Cpu,
+    Memory,
+}
+
+impl Resource {
+    const ALL: [Self; 2] = [Self::Cpu, Self::Memory];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Cpu => "cpu",
+            Self::Memory => "memory",
+        }
+    }
+
+    /// Converts CPUs or bytes to a quantity of whole millicores or MiB.
+    fn round_down(self, value: f64) -> Quantity {
+        match self {
+            Self::Cpu => Quantity(format!("{}m", (value * 1e3) as u64)),
+            Self::Memory => Quantity(format!("{}Mi", value as u64 >> 20)),
+        }
+    }
+}
 
 /// The relevant fields of a list of ResourceQuotas or LimitRanges.
 #[derive(Deserialize)]
@@ -44,52 +69,99 @@ struct Quota {
     memory: Option<IgnoredAny>,
 }
 
-#[derive(Deserialize)]
+impl Quota {
+    fn requires_limit(&self, resource: Resource) -> bool {
+        match resource {
+            Resource::Cpu => self.cpu.is_some(),
+            Resource::Memory => self.memory.is_some(),
+        }
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 struct Range {
-    #[serde(default)]
     default: Amounts,
-    #[serde(default, rename = "defaultRequest")]
     default_request: Amounts,
-    #[serde(default)]
     min: Amounts,
-    #[serde(default)]
     max: Amounts,
-    #[serde(default, rename = "maxLimitRequestRatio")]
-    max_ratio: Amounts,
-    #[serde(default, rename = "type")]
+    max_limit_request_ratio: Amounts,
+    #[serde(rename = "type")]
     scope: String,
+}
+
+impl Range {
+    fn is_for_containers(&self) -> bool {
+        self.scope == "Container"
+    }
+
+    /// Returns whether it can reject a request for being too small.
+    fn has_min_request(&self, resource: Resource) -> bool {
+        let has_ratio = self.max_limit_request_ratio.get(resource).is_some();
+        self.is_for_containers() && (has_ratio || self.min.get(resource).is_some())
+    }
 }
 
 #[derive(Default, Deserialize)]
 struct Amounts {
-    cpu: Option<IgnoredAny>,
-    memory: Option<Memory>,
+    cpu: Option<Quantity>,
+    memory: Option<Quantity>,
 }
 
-/// A Kubernetes quantity of bytes, such as `512Mi`.
-#[derive(Clone, Deserialize)]
-struct Memory(String);
-
-impl Memory {
-    /// Returns `None` for a rare notation.
-    fn bytes(&self) -> Option<u64> {
-        let number = self.0.trim_end_matches(char::is_alphabetic);
-        let unit: u64 = match &self.0[number.len()..] {
-            "" => 1,
-            "k" => 1_000,
-            "M" => 1_000_000,
-            "G" => 1_000_000_000,
-            "Ki" => 1 << 10,
-            "Mi" => 1 << 20,
-            "Gi" => 1 << 30,
-            _ => return None,
-        };
-        Some((number.parse::<f64>().ok()? * unit as f64) as u64)
+impl Amounts {
+    fn get(&self, resource: Resource) -> Option<&Quantity> {
+        match resource {
+            Resource::Cpu => self.cpu.as_ref(),
+            Resource::Memory => self.memory.as_ref(),
+        }
     }
 }
 
-/// Gives the injected containers those of `limits` that the namespace requires and has no default for, and removes
-/// the requests that may not fit. Returns a warning if that limits the sidecar's memory.
+/// A Kubernetes quantity, such as `100m` or `512Mi`.
+#[derive(Clone, Deserialize)]
+struct Quantity(String);
+
+impl Quantity {
+    fn from_json(value: &Value) -> Option<Self> {
+        match value {
+            Value::String(text) => Some(Self(text.clone())),
+            Value::Number(number) => Some(Self(number.to_string())),
+            _ => None,
+        }
+    }
+
+    fn value(&self) -> Option<f64> {
+        let number = self.0.trim_end_matches(char::is_alphabetic);
+        let unit = match &self.0[number.len()..] {
+            "m" => 1e-3,
+            "" => 1.0,
+            "k" => 1e3,
+            "M" => 1e6,
+            "G" => 1e9,
+            "T" => 1e12,
+            "Ki" => 1024_f64,
+            "Mi" => 1024_f64.powi(2),
+            "Gi" => 1024_f64.powi(3),
+            "Ti" => 1024_f64.powi(4),
+            _ => return None,
+        };
+        Some(number.parse::<f64>().ok()? * unit)
+    }
+
+    /// Returns false if either has a unit that no container would use.
+    fn is_less_than(&self, other: &Self) -> bool {
+        self.value().zip(other.value()).is_some_and(|(own, other)| own < other)
+    }
+}
+
+/// What a namespace demands of the resources of its pods.
+struct Constraints {
+    quotas: Vec<Quota>,
+    ranges: Vec<Range>,
+}
+
+/// Gives the injected containers those of `limits` that the namespace requires and has no sufficient default for, and
+/// removes the requests that may not fit. Returns a warning if that limits the sidecar.
 pub(super) async fn adapt_resources(
     client: &Client,
     namespace: &str,
@@ -97,10 +169,10 @@ pub(super) async fn adapt_resources(
     pod: &mut Value,
 ) -> Result<Option<String>> {
     // The sidecar shares the resources of the pod, which its other containers may have requested in full.
-    if pod["spec"]["resources"].is_object() {
-        remove_request(pod, "cpu");
-        remove_request(pod, "memory");
-        return Ok(None);
+    if has_pod_resources(pod) {
+        for resource in Resource::ALL {
+            remove_requests(pod, resource, |_| true);
+        }
     }
 
     // A LimitRange would have added a request, and a quota on limits rejects this pod anyway.
@@ -108,110 +180,15 @@ pub(super) async fn adapt_resources(
         return Ok(None);
     }
 
-    let (quotas, range_specs) = tokio::try_join!(
+    let (quotas, ranges) = tokio::try_join!(
         specs(client, "ResourceQuota", namespace),
         specs(client, "LimitRange", namespace)
     )?;
-    let ranges = Vec::from_iter(range_specs.into_iter().flat_map(|spec| spec.limits).flatten());
-    Ok(adapt(&quotas, &ranges, limits, pod))
-}
-
-fn adapt(quotas: &[Spec], ranges: &[Range], limits: &Value, pod: &mut Value) -> Option<String> {
-    let has_own_memory_limit = !sidecar_resources(pod)?["limits"]["memory"].is_null();
-
-    let mut needs_cpu = quotas.iter().any(|quota| quota.hard.cpu.is_some());
-    let mut needs_memory = quotas.iter().any(|quota| quota.hard.memory.is_some());
-    for range in ranges {
-        needs_cpu &= range.default.cpu.is_none();
-        needs_memory &= range.default.memory.is_none();
-
-        // The default request of the range then applies, which it allows.
-        if range.scope == "Container" && (range.min.cpu.is_some() || range.max_ratio.cpu.is_some())
-        {
-            remove_request(pod, "cpu");
-        }
-        if range.scope == "Container"
-            && (range.min.memory.is_some() || range.max_ratio.memory.is_some())
-        {
-            remove_request(pod, "memory");
-        }
-    }
-
-    if needs_cpu {
-        add_limit(pod, "cpu", &limits["cpu"]);
-    }
-    if needs_memory {
-        add_limit(pod, "memory", &limits["memory"]);
-    }
-    if has_own_memory_limit {
-        return None;
-    }
-
-    let wanted = limits["memory"].as_str().map(|text| Memory(text.to_owned()));
-    let Memory(limit) =
-        if needs_memory { wanted? } else { replace_default_memory(ranges, wanted, pod)? };
-    Some(format!(
-        "this namespace imposes memory limits, so the sidecar gets one of {limit}. It accepts one inbound connection \
-         for each 160 KiB of that, and can need 2 MiB for each slow download. If that is too little, set its limit \
-         with a ContainerPatch"
-    ))
-}
-
-/// Raises the sidecar's memory limit from the default of a LimitRange, which is meant for applications. Returns the limit
-/// that the sidecar ends up with, or `None` if there is no default.
-fn replace_default_memory(
-    ranges: &[Range],
-    wanted: Option<Memory>,
-    pod: &mut Value,
-) -> Option<Memory> {
-    let range = ranges.iter().find(|range| range.default.memory.is_some())?;
-    let default = range.default.memory.clone()?;
-    let allowed = wanted.and_then(|wanted| allowed_memory(ranges, wanted));
-    let Some(raised) =
-        allowed.filter(|allowed| default.bytes().is_some() && allowed.bytes() > default.bytes())
-    else {
-        return Some(default);
+    let constraints = Constraints {
+        quotas: quotas.into_iter().map(|spec| spec.hard).collect(),
+        ranges: ranges.into_iter().filter_map(|spec| spec.limits).flatten().collect(),
     };
-
-    let resources = sidecar_resources(pod)?;
-    resources["limits"]["memory"] = raised.0.as_str().into();
-    // The request would otherwise default to the new limit.
-    if resources["requests"]["memory"].is_null() {
-        let Memory(request) = range.default_request.memory.as_ref().unwrap_or(&default);
-        resources["requests"]["memory"] = request.as_str().into();
-    }
-    Some(raised)
-}
-
-/// Returns the largest memory limit up to `wanted` that the ranges allow, or `None` if that depends on more than the limit.
-fn allowed_memory(ranges: &[Range], wanted: Memory) -> Option<Memory> {
-    let mut allowed = wanted;
-    for range in ranges {
-        if range.max_ratio.memory.is_some() {
-            return None;
-        }
-
-        let Some(max) = &range.max.memory else { continue };
-        if range.scope != "Container" {
-            return None;
-        }
-        if max.bytes()? < allowed.bytes()? {
-            allowed = max.clone();
-        }
-    }
-    Some(allowed)
-}
-
-fn sidecar_resources(pod: &mut Value) -> Option<&mut Value> {
-    let containers = pod.pointer_mut("/spec/initContainers")?.as_array_mut()?;
-    let sidecar = containers.iter_mut().find(|container| container["name"] == SIDECAR)?;
-    let resources = sidecar.as_object_mut()?.entry("resources").or_insert_with(|| json!({}));
-    // A ContainerPatch can have set anything.
-    let is_valid = resources.is_object()
-        && ["limits", "requests"]
-            .iter()
-            .all(|name| resources[name].is_null() || resources[name].is_object());
-    is_valid.then_some(resources)
+    Ok(constraints.adapt(limits, pod))
 }
 
 async fn specs(client: &Client, kind: &str, namespace: &str) -> Result<Vec<Spec>> {
@@ -223,38 +200,186 @@ async fn specs(client: &Client, kind: &str, namespace: &str) -> Result<Vec<Spec>
     Ok(list.items.into_iter().map(|object| object.spec).collect())
 }
 
-/// Leaves alone a container for which an administrator has set a limit.
-fn remove_request(pod: &mut Value, resource: &str) {
-    let Some(Value::Array(containers)) = pod.pointer_mut("/spec/initContainers") else { return };
-    for container in containers {
+impl Constraints {
+    fn adapt(&self, limits: &Value, pod: &mut Value) -> Option<String> {
+        let mut imposed = Vec::new();
+        for resource in Resource::ALL {
+            let name = resource.name();
+            let has_own_limit = !sidecar_resources(pod)["limits"][name].is_null();
+
+            let limit = self.adapt_resource(resource, &limits[name], pod);
+            if !has_own_limit && let Some(Quantity(limit)) = limit {
+                imposed.push(format!("{name}={limit}"));
+            }
+        }
+
+        if imposed.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "this namespace limits the sidecar to {}. If the pod's traffic or the number of Services in the mesh \
+             needs more, its calls will fail: then set the sidecar's limits with a ContainerPatch",
+            imposed.join(" and ")
+        ))
+    }
+
+    /// Returns the limit that the namespace imposes on a sidecar that has none.
+    fn adapt_resource(
+        &self,
+        resource: Resource,
+        wanted: &Value,
+        pod: &mut Value,
+    ) -> Option<Quantity> {
+        // The default request of the range then applies, which it allows.
+        if self.ranges.iter().any(|range| range.has_min_request(resource)) {
+            remove_requests(pod, resource, |_| true);
+        } else if has_pod_resources(pod)
+            && self.ranges.iter().any(|range| range.default_request.get(resource).is_some())
+        {
+            request_nothing(pod, resource);
+        }
+
+        let Some(range) = self.ranges.iter().find(|range| range.default.get(resource).is_some())
+        else {
+            let is_required = self.quotas.iter().any(|quota| quota.requires_limit(resource));
+            if !is_required || has_pod_resources(pod) {
+                return None;
+            }
+            add_limit(pod, resource, wanted);
+            return Quantity::from_json(wanted);
+        };
+
+        let default = range.default.get(resource)?;
+        remove_requests(pod, resource, |request| default.is_less_than(request));
+
+        // The default is meant for applications.
+        let wanted = Quantity::from_json(wanted);
+        let allowed = wanted.and_then(|wanted| self.allowed_limit(resource, wanted, default, pod));
+        let Some(raised) = allowed.filter(|allowed| default.is_less_than(allowed)) else {
+            return Some(default.clone());
+        };
+        let default_request = range.default_request.get(resource).unwrap_or(default);
+        limit_sidecar(pod, resource, &raised, default_request);
+        Some(raised)
+    }
+
+    /// Returns the largest limit up to `wanted` that the sidecar may have, or `None` if that depends on its request.
+    fn allowed_limit(
+        &self,
+        resource: Resource,
+        wanted: Quantity,
+        default: &Quantity,
+        pod: &Value,
+    ) -> Option<Quantity> {
+        let pod_limit = Quantity::from_json(&pod["spec"]["resources"]["limits"][resource.name()]);
+
+        let mut bounds = Vec::new();
+        for range in &self.ranges {
+            if range.max_limit_request_ratio.get(resource).is_some() {
+                return None;
+            }
+
+            let Some(max) = range.max.get(resource) else { continue };
+            if range.is_for_containers() {
+                bounds.push(max.clone());
+            } else if pod_limit.is_none() {
+                let room = max.value()? - sum_other_limits(pod, resource, default)?;
+                bounds.push(resource.round_down(room));
+            }
+        }
+        bounds.extend(pod_limit);
+
+        let mut allowed = wanted;
+        for bound in bounds {
+            if !allowed.is_less_than(&bound) {
+                allowed = bound;
+            }
+        }
+        Some(allowed)
+    }
+}
+
+fn has_pod_resources(pod: &Value) -> bool {
+    pod["spec"]["resources"].is_object()
+}
+
+/// Returns the most that the containers besides the sidecar can add to the limit of their pod.
+fn sum_other_limits(pod: &Value, resource: Resource, default: &Quantity) -> Option<f64> {
+    let containers =
+        items(&pod["spec"]["containers"]).iter().chain(items(&pod["spec"]["initContainers"]));
+
+    let mut sum = 0.0;
+    for container in containers.filter(|container| container["name"] != SIDECAR) {
+        let own = Quantity::from_json(&container["resources"]["limits"][resource.name()]);
+        sum += own.as_ref().unwrap_or(default).value()?;
+    }
+    Some(sum)
+}
+
+fn sidecar_resources(pod: &Value) -> &Value {
+    let mut containers = items(&pod["spec"]["initContainers"]).iter();
+    let sidecar = containers.find(|container| container["name"] == SIDECAR);
+    sidecar.map_or(&Value::Null, |sidecar| &sidecar["resources"])
+}
+
+/// Returns the injected containers, except those for which an administrator has set a limit.
+fn unlimited_containers(pod: &mut Value, resource: Resource) -> impl Iterator<Item = &mut Value> {
+    let containers = pod.pointer_mut("/spec/initContainers").and_then(Value::as_array_mut);
+    containers.into_iter().flatten().filter(move |container| {
         let is_injected = [SIDECAR, INIT, VALIDATION].contains(&text(&container["name"]));
-        if is_injected && container["resources"]["limits"][resource].is_null() {
-            json_patch::merge(container, &json!({"resources": {"requests": {resource: null}}}));
+        is_injected && container["resources"]["limits"][resource.name()].is_null()
+    })
+}
+
+fn remove_requests(pod: &mut Value, resource: Resource, is_removed: impl Fn(&Quantity) -> bool) {
+    let name = resource.name();
+    for container in unlimited_containers(pod, resource) {
+        let request = Quantity::from_json(&container["resources"]["requests"][name]);
+        if request.is_some_and(|request| is_removed(&request)) {
+            json_patch::merge(container, &json!({"resources": {"requests": {name: null}}}));
         }
     }
 }
 
-fn add_limit(pod: &mut Value, resource: &str, limit: &Value) {
-    let Some(Value::Array(containers)) = pod.pointer_mut("/spec/initContainers") else { return };
-    for container in containers {
-        if !container["resources"]["limits"][resource].is_null() {
-            continue;
-        }
+/// Keeps a LimitRange from adding its default request.
+fn request_nothing(pod: &mut Value, resource: Resource) {
+    for container in unlimited_containers(pod, resource) {
+        json_patch::merge(container, &json!({"resources": {"requests": {resource.name(): "0"}}}));
+    }
+}
 
+fn add_limit(pod: &mut Value, resource: Resource, limit: &Value) {
+    for container in unlimited_containers(pod, resource) {
         let resources = match text(&container["name"]) {
-            SIDECAR => json!({"limits": {resource: limit}}),
-            INIT | VALIDATION => init_resources(resource),
-            _ => continue,
+            SIDECAR => json!({"limits": {resource.name(): limit}}),
+            _ => init_resources(resource),
         };
         json_patch::merge(container, &json!({"resources": resources}));
     }
 }
 
+/// Also gives the sidecar a request if it has none, which Kubernetes would otherwise set to the limit.
+fn limit_sidecar(
+    pod: &mut Value,
+    resource: Resource,
+    limit: &Quantity,
+    default_request: &Quantity,
+) {
+    let name = resource.name();
+    let mut containers = unlimited_containers(pod, resource);
+    let Some(sidecar) = containers.find(|container| container["name"] == SIDECAR) else { return };
+
+    let own_request = Quantity::from_json(&sidecar["resources"]["requests"][name]);
+    let request = own_request.as_ref().unwrap_or(default_request);
+    let resources = json!({"limits": {name: limit.0}, "requests": {name: request.0}});
+    json_patch::merge(sidecar, &json!({"resources": resources}));
+}
+
 /// The init container runs beside the sidecar, so with the sidecar's limit, a pod would count as two sidecars.
-fn init_resources(resource: &str) -> Value {
+fn init_resources(resource: Resource) -> Value {
     match resource {
-        "cpu" => json!({"requests": {"cpu": "20m"}, "limits": {"cpu": "200m"}}),
-        _ => json!({"requests": {"memory": "48Mi"}, "limits": {"memory": "64Mi"}}),
+        Resource::Cpu => json!({"requests": {"cpu": "20m"}, "limits": {"cpu": "200m"}}),
+        Resource::Memory => json!({"requests": {"memory": "48Mi"}, "limits": {"memory": "64Mi"}}),
     }
 }
 
@@ -262,65 +387,107 @@ fn init_resources(resource: &str) -> Value {
 mod tests {
     use super::*;
 
-    /// Returns the sidecar's resources under these ranges, and the warning.
-    fn adapt_to(ranges: Value) -> (Value, Option<String>) {
-        let sidecar = json!({"name": SIDECAR, "resources": {"requests": {"memory": "48Mi"}}});
-        let mut pod = json!({"spec": {"initContainers": [sidecar]}});
-        let ranges: Vec<Range> = serde_json::from_value(ranges).unwrap();
-
-        let warning = adapt(&[], &ranges, &json!({"memory": "512Mi"}), &mut pod);
-        (pod["spec"]["initContainers"][0]["resources"].take(), warning)
+    struct Adapted {
+        sidecar: Value,
+        init: Value,
+        warning: String,
     }
 
-    fn container_range(mut fields: Value) -> Value {
-        fields["type"] = "Container".into();
-        fields["default"] = json!({"memory": "128Mi"});
-        fields
+    fn adapt_to(ranges: Value) -> Adapted {
+        adapt_pod(json!({}), ranges)
+    }
+
+    /// Adapts a pod with the injected containers and further fields in `spec`.
+    fn adapt_pod(spec: Value, ranges: Value) -> Adapted {
+        let container = |name| json!({"name": name, "resources": {"requests": {"memory": "48Mi"}}});
+        let mut pod = json!({"spec": spec});
+        pod["spec"]["initContainers"] = json!([container(SIDECAR), container(INIT)]);
+        let constraints =
+            Constraints { quotas: Vec::new(), ranges: serde_json::from_value(ranges).unwrap() };
+
+        let warning = constraints.adapt(&json!({"cpu": 1, "memory": "512Mi"}), &mut pod);
+        let containers = &mut pod["spec"]["initContainers"];
+        Adapted {
+            sidecar: containers[0]["resources"].take(),
+            init: containers[1]["resources"].take(),
+            warning: warning.unwrap_or_default(),
+        }
+    }
+
+    /// Returns a range for containers with a default of 128 MiB, and further `fields`.
+    fn range(fields: Value) -> Value {
+        let mut range = json!({"type": "Container", "default": {"memory": "128Mi"}});
+        json_patch::merge(&mut range, &fields);
+        range
+    }
+
+    fn memory(request: &str, limit: &str) -> Value {
+        json!({"requests": {"memory": request}, "limits": {"memory": limit}})
     }
 
     #[test]
     fn raises_a_small_default_up_to_the_maximum() {
         for (max, expected) in [("1Gi", "512Mi"), ("300M", "300M")] {
-            let range = container_range(json!({"max": {"memory": max}}));
-            let (resources, warning) = adapt_to(json!([range]));
+            let adapted = adapt_to(json!([range(json!({"max": {"memory": max}}))]));
 
-            assert_eq!(
-                resources,
-                json!({"requests": {"memory": "48Mi"}, "limits": {"memory": expected}})
-            );
-            assert!(warning.unwrap().contains(expected));
+            assert_eq!(adapted.sidecar, memory("48Mi", expected));
+            assert!(adapted.warning.contains(expected), "{}", adapted.warning);
         }
+    }
+
+    #[test]
+    fn raises_a_small_default_of_cpu() {
+        let adapted = adapt_to(json!([range(json!({"default": {"cpu": "100m"}}))]));
+
+        assert_eq!(adapted.sidecar["limits"], json!({"cpu": "1", "memory": "512Mi"}));
+        assert!(adapted.warning.contains("cpu=1 and memory=512Mi"), "{}", adapted.warning);
     }
 
     #[test]
     fn raised_limit_does_not_raise_the_request() {
-        let range = container_range(
-            json!({"min": {"memory": "64Mi"}, "defaultRequest": {"memory": "96Mi"}}),
-        );
-        let (resources, _) = adapt_to(json!([range]));
+        let fields = json!({"min": {"memory": "64Mi"}, "defaultRequest": {"memory": "96Mi"}});
+        assert_eq!(adapt_to(json!([range(fields)])).sidecar, memory("96Mi", "512Mi"));
+    }
 
-        assert_eq!(
-            resources,
-            json!({"requests": {"memory": "96Mi"}, "limits": {"memory": "512Mi"}})
-        );
+    #[test]
+    fn removes_a_request_above_the_default_limit() {
+        let adapted = adapt_to(json!([range(json!({"default": {"memory": "32Mi"}}))]));
+
+        assert_eq!(adapted.sidecar, memory("32Mi", "512Mi"));
+        assert_eq!(adapted.init, json!({"requests": {}}));
+    }
+
+    #[test]
+    fn raises_a_default_as_far_as_the_pod_has_room() {
+        let spec = json!({"containers": [{"resources": {"limits": {"memory": "600Mi"}}}]});
+        let ranges = json!([range(json!({})), {"type": "Pod", "max": {"memory": "1Gi"}}]);
+
+        assert_eq!(adapt_pod(spec, ranges).sidecar, memory("48Mi", "296Mi"));
+    }
+
+    #[test]
+    fn stays_within_the_resources_of_the_pod() {
+        let spec = json!({"resources": {"limits": {"memory": "400Mi"}}});
+        let adapted =
+            adapt_pod(spec, json!([range(json!({"defaultRequest": {"memory": "128Mi"}}))]));
+
+        assert_eq!(adapted.sidecar, memory("0", "400Mi"));
+        assert_eq!(adapted.init, json!({"requests": {"memory": "0"}}));
     }
 
     #[test]
     fn warns_about_a_default_that_it_cannot_raise() {
-        let ratio = json!([container_range(json!({"maxLimitRequestRatio": {"memory": "2"}}))]);
-        let whole_pod =
-            json!([container_range(json!({})), {"type": "Pod", "max": {"memory": "1Gi"}}]);
-        for ranges in [ratio, whole_pod] {
-            let (resources, warning) = adapt_to(ranges);
+        let adapted = adapt_to(json!([range(json!({"maxLimitRequestRatio": {"memory": "2"}}))]));
 
-            assert_eq!(resources["limits"], Value::Null);
-            assert!(warning.unwrap().contains("one of 128Mi"));
-        }
+        assert_eq!(adapted.sidecar["limits"], Value::Null);
+        assert!(adapted.warning.contains("memory=128Mi"), "{}", adapted.warning);
     }
 
     #[test]
     fn sets_no_limit_without_a_default() {
-        let range = json!({"type": "Container", "defaultRequest": {"memory": "1Mi"}});
-        assert_eq!(adapt_to(json!([range])), (json!({"requests": {"memory": "48Mi"}}), None));
+        let adapted = adapt_to(json!([{"type": "Container", "defaultRequest": {"memory": "1Mi"}}]));
+
+        assert_eq!(adapted.sidecar, json!({"requests": {"memory": "48Mi"}}));
+        assert_eq!(adapted.warning, "");
     }
 }

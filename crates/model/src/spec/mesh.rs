@@ -96,6 +96,20 @@ impl Mesh {
         self.routing.as_ref().is_some_and(|routing| routing.zone_egress)
     }
 
+    /// Returns the paths of the fields that are set, and that have no effect without mTLS.
+    pub fn fields_requiring_mtls(&self) -> Vec<&'static str> {
+        let mut fields = Vec::new();
+        let Some(routing) = &self.routing else { return fields };
+
+        if routing.zone_egress {
+            fields.push("routing.zoneEgress");
+        }
+        if routing.default_forbid_mesh_external_service_access {
+            fields.push("routing.defaultForbidMeshExternalServiceAccess");
+        }
+        fields
+    }
+
     /// Returns whether the mesh opts out of Kuma's default MeshRetry.
     pub fn skips_default_retries(&self) -> bool {
         self.skip_creating_initial_policies.iter().any(|kind| kind == "*" || kind == "MeshRetry")

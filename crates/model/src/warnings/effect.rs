@@ -3,22 +3,30 @@
 use higuma_policy::PolicyRole;
 use serde_json::Value;
 
-use crate::spec::{MtlsMode, ZONE_TAG};
+use crate::spec::{Mesh, MtlsMode, ZONE_TAG};
 use crate::{Key, Kind, Labels, Owner, Resource, Snapshot, Spec, hashed_name, labels};
 
 pub(super) const BOTH_FORMS: &str =
     "both apply and a denial in either wins, whereas Kuma ignores `from` there";
 
 /// Returns warnings about the `written` resources, which `state` already contains.
-pub(super) fn policy_warnings(state: &Snapshot, written: &[Key]) -> [Vec<String>; 6] {
-    [shadow, unenforced, trusts_zone_tag, denies_by_prefix, empty_namespace, same_name_as_global]
-        .map(|warning| {
-            let line = |key: &Key| {
-                let text = warning(state, state.get(key)?)?;
-                Some(format!("{} {}: {text}", key.kind(), key.name()))
-            };
-            written.iter().filter_map(line).collect()
-        })
+pub(super) fn policy_warnings(state: &Snapshot, written: &[Key]) -> [Vec<String>; 7] {
+    [
+        shadow,
+        unenforced,
+        ignored_without_mtls,
+        trusts_zone_tag,
+        denies_by_prefix,
+        empty_namespace,
+        same_name_as_global,
+    ]
+    .map(|warning| {
+        let line = |key: &Key| {
+            let text = warning(state, state.get(key)?)?;
+            Some(format!("{} {}: {text}", key.kind(), key.name()))
+        };
+        written.iter().filter_map(line).collect()
+    })
 }
 
 fn shadow(_: &Snapshot, policy: &Resource) -> Option<String> {
@@ -74,13 +82,8 @@ fn is_permission(policy: &Resource) -> bool {
     matches!(policy.key.kind(), Kind::TrafficPermission | Kind::MeshTrafficPermission)
 }
 
-fn is_strict_tls(policy: &Resource) -> bool {
-    policy.key.kind() == Kind::MeshTLS
-        && policy.spec.json().is_some_and(|json| json.contains("\"Strict\""))
-}
-
 fn unenforced(state: &Snapshot, policy: &Resource) -> Option<String> {
-    if !is_permission(policy) && !is_strict_tls(policy) {
+    if !is_permission(policy) && policy.key.kind() != Kind::MeshTLS {
         return None;
     }
 
@@ -94,6 +97,21 @@ fn unenforced(state: &Snapshot, policy: &Resource) -> Option<String> {
         )),
         Some(_) => None,
     }
+}
+
+fn ignored_without_mtls(state: &Snapshot, mesh: &Resource) -> Option<String> {
+    if mesh.key.kind() != Kind::Mesh || state.mtls_target(mesh.key.name())?.mode().is_some() {
+        return None;
+    }
+
+    let fields = mesh.decode::<Mesh>().ok()?.fields_requiring_mtls();
+    if fields.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "has no mTLS, so its proxies ignore {}. Set mtls.enabledBackend",
+        fields.join(" and ")
+    ))
 }
 
 /// Returns a warning if a mesh has permissions but no mTLS.

@@ -117,11 +117,12 @@ impl<K: Ord + Clone> Policies<K> {
         Some(selection.build()).filter(|selection| !selection.0.is_empty())
     }
 
-    /// Returns the MeshTLS policies that set the mode `Strict`.
+    /// Returns the MeshTLS policies that do more than accept plaintext.
     pub fn requiring_mtls(&self) -> impl Iterator<Item = &Arc<Policy>> {
-        self.whole
-            .values()
-            .filter(|policy| policy.kind.name == "MeshTLS" && policy.has_value("Strict"))
+        let permissive = serde_json::json!({"mode": "Permissive"});
+        self.whole.values().filter(move |policy| {
+            policy.kind.name == "MeshTLS" && policy.whole.iter().any(|item| item.conf != permissive)
+        })
     }
 
     pub fn values(&self) -> impl Iterator<Item = &Arc<Policy>> {

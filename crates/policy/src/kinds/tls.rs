@@ -13,7 +13,7 @@ use crate::target::TargetKind::{Dataplane, Mesh, MeshSubset};
 use crate::target::TargetRef;
 use crate::violation::Field;
 
-/// The TLS settings. They have no effect in a mesh without mTLS, where a strict policy is reported as skipped.
+/// The TLS settings. They have no effect in a mesh without mTLS, where any but `mode: Permissive` are reported as skipped.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct MeshTls {

@@ -117,6 +117,8 @@ end
 /// whole entries are dropped, because the start of one identity can be another.
 pub(super) fn shorten_client_certificate() -> Vec<hcm::HttpFilter> {
     const MAX_BYTES: usize = 3 << 10;
+    /// The part of it that is reserved for the client's namespace and zone.
+    const ORIGIN_BYTES: usize = 256;
 
     let code = format!(
         r#"function envoy_on_request(request)
@@ -127,13 +129,16 @@ pub(super) fn shorten_client_certificate() -> Vec<hcm::HttpFilter> {
 
   local kept, bytes, has_uri = {{}}, 0, false
   for entry in details:gmatch("[^;]+") do
-    if #kept == 0 or entry:sub(1, 3) ~= "By=" then
-      bytes = bytes + #entry + 1
-      if bytes > {MAX_BYTES} and has_uri then
-        break
-      end
+    local is_kept = #kept == 0
+    if entry:sub(1, 3) ~= "By=" then
+      local is_origin = entry:find("^URI=kuma://k8s%.kuma%.io/namespace/") or entry:find("^URI=kuma://kuma%.io/zone/")
+      local room = {MAX_BYTES} - bytes - (is_origin and 0 or {ORIGIN_BYTES})
+      is_kept = not has_uri or #entry < room
+      has_uri = has_uri or entry:sub(1, 4) == "URI="
+    end
+    if is_kept then
       kept[#kept + 1] = entry
-      has_uri = entry:sub(1, 4) == "URI="
+      bytes = bytes + #entry + 1
     end
   end
   request:headers():replace("{CERTIFICATE_HEADER}", table.concat(kept, ";"))

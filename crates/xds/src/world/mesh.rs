@@ -131,18 +131,25 @@ impl MeshWorld {
         self.trusts.iter().filter_map(|(key, trust)| self.trust_problem(zone, key, trust))
     }
 
-    /// Returns the problems of the strict MeshTLS policies, if the mesh `name` has no mTLS.
-    pub(super) fn skipped_tls_policies(&self, name: &str, zone: &str) -> Vec<Problem> {
+    /// Returns the problems of the settings that require mTLS, if the mesh `name` has none.
+    pub(super) fn skipped_without_mtls(&self, name: &str, zone: &str) -> Vec<Problem> {
         let mut problems = Vec::new();
         if self.mtls_target().is_none_or(|target| target.takes_tls) {
             return problems;
         }
 
-        let message = format!(
-            "its proxies accept plaintext, because mesh {name} has no mTLS: set mtls.enabledBackend in the Mesh"
-        );
+        let reason =
+            format!("because mesh {name} has no mTLS: set mtls.enabledBackend in the Mesh");
         for policy in self.policies.requiring_mtls().filter(|policy| policy.reaches_zone(zone)) {
-            problems.push(Problem::skipped(&policy_key(name, policy.name()), &message));
+            let message = format!("its proxies accept plaintext, {reason}");
+            problems.push(Problem::skipped(&policy_key(name, policy.name()), message));
+        }
+
+        let fields =
+            self.spec.as_ref().map(|mesh| mesh.fields_requiring_mtls()).unwrap_or_default();
+        if !fields.is_empty() {
+            let message = format!("its proxies ignore {}, {reason}", fields.join(" and "));
+            problems.push(Problem::skipped(&Key::mesh_resource(name), message));
         }
         problems
     }

@@ -262,9 +262,9 @@ impl World {
         let permissions =
             self.meshes.iter().flat_map(|(name, mesh)| mesh.skipped_permissions(name, &self.zone));
         let outbounds = self.meshes.values().flat_map(MeshWorld::skipped_outbounds);
-        let tls_policies =
-            self.meshes.iter().flat_map(|(name, mesh)| mesh.skipped_tls_policies(name, &self.zone));
-        invalid.chain(trusts).chain(permissions).chain(outbounds).chain(tls_policies)
+        let unenforced =
+            self.meshes.iter().flat_map(|(name, mesh)| mesh.skipped_without_mtls(name, &self.zone));
+        invalid.chain(trusts).chain(permissions).chain(outbounds).chain(unenforced)
     }
 
     /// Returns a mesh's mTLS state. Proxies that accept or send mTLS need an

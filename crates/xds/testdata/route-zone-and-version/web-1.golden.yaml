@@ -128,13 +128,16 @@ clusters:
 
                   local kept, bytes, has_uri = {}, 0, false
                   for entry in details:gmatch("[^;]+") do
-                    if #kept == 0 or entry:sub(1, 3) ~= "By=" then
-                      bytes = bytes + #entry + 1
-                      if bytes > 3072 and has_uri then
-                        break
-                      end
+                    local is_kept = #kept == 0
+                    if entry:sub(1, 3) ~= "By=" then
+                      local is_origin = entry:find("^URI=kuma://k8s%.kuma%.io/namespace/") or entry:find("^URI=kuma://kuma%.io/zone/")
+                      local room = 3072 - bytes - (is_origin and 0 or 256)
+                      is_kept = not has_uri or #entry < room
+                      has_uri = has_uri or entry:sub(1, 4) == "URI="
+                    end
+                    if is_kept then
                       kept[#kept + 1] = entry
-                      has_uri = entry:sub(1, 4) == "URI="
+                      bytes = bytes + #entry + 1
                     end
                   end
                   request:headers():replace("x-forwarded-client-cert", table.concat(kept, ";"))

@@ -21,9 +21,9 @@ async fn client_certificate(lab: &Lab) -> Result<String> {
 async fn many_tags_do_not_enlarge_requests() -> Result<()> {
     let with_tags = |mut workload: Workload| {
         for number in 0..50 {
-            workload = workload.tag(&format!("tags.example.com/tag-{number:02}"), &"v".repeat(60));
+            workload = workload.tag(&format!("a.example.com/tag-{number:02}"), &"v".repeat(60));
         }
-        workload.tag("zulu", "last")
+        workload.tag("zulu", &"z".repeat(90))
     };
     let topology = Topology::new()
         .zone("east", 1)
@@ -36,15 +36,40 @@ async fn many_tags_do_not_enlarge_requests() -> Result<()> {
     let (own, callers) = header.split_once(";Hash=").context("it has no hash")?;
     assert_eq!(own, "\"By=spiffe://default/billing");
     ensure!(callers.contains(";URI=spiffe://default/web;"), "{callers}");
-    ensure!(callers.ends_with(&format!("/{}\"", "v".repeat(60))), "{callers}");
+    ensure!(callers.contains(";URI=kuma://kuma.io/zone/east"), "{callers}");
+    ensure!(!callers.contains("zulu"), "{callers}");
 
     // Policies still see a tag that the application does not.
-    let caller = json!({"kind": "MeshSubset", "tags": {"zulu": "last"}});
+    let caller = json!({"kind": "MeshSubset", "tags": {"zulu": "z".repeat(90)}});
     let abort = json!({"http": [{"abort": {"httpStatus": 418, "percentage": 100}}]});
     let spec = json!({"from": [{"targetRef": caller, "default": abort}]});
     lab.apply(&json!({"type": "MeshFaultInjection", "name": "a", "spec": spec}).to_string())
         .await?;
     assert_eq!(lab.upstream("web", "billing")?.get("/").await?.status, 418);
+    lab.finish()
+}
+
+#[tokio::test]
+async fn settings_that_require_mtls_are_not_confirmed_without_it() -> Result<()> {
+    let lab = Lab::loopback(Topology::new().zone("east", 1)).await?;
+    lab.apply("type: Mesh\nname: plain\n").await?;
+
+    let tls = |conf: Value| {
+        let spec = json!({"rules": [{"default": conf}]});
+        json!({"type": "MeshTLS", "mesh": "plain", "name": "a", "spec": spec})
+    };
+    let routing = |field: &str| json!({"type": "Mesh", "name": "plain", "routing": {field: true}});
+    for document in [
+        tls(json!({"mode": "Strict"})),
+        tls(json!({"tlsVersion": {"min": "TLS13"}})),
+        routing("zoneEgress"),
+        routing("defaultForbidMeshExternalServiceAccess"),
+    ] {
+        let applied = lab.apply(&document.to_string()).await;
+        let error = applied.err().with_context(|| format!("{document} is confirmed"))?;
+        ensure!(format!("{error:#}").contains("because mesh plain has no mTLS: set"), "{error:#}");
+    }
+    lab.apply(&tls(json!({"mode": "Permissive"})).to_string()).await?;
     lab.finish()
 }
 

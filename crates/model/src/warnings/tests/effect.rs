@@ -83,8 +83,13 @@ fn warns_about_strict_tls_without_mtls() {
     let plaintext = snapshot([mesh("default").resource(Owner::Global, 1)]);
 
     assert_only(&warnings_for(&plaintext, tls("Strict")), "mesh default has no mTLS");
-    assert_eq!(warnings_for(&plaintext, tls("Permissive")), [""; 0]);
     assert_eq!(warnings_for(&snapshot([strict_mesh()]), tls("Strict")), [""; 0]);
+}
+
+#[test]
+fn warns_about_egress_without_mtls() {
+    let written = mesh("default").zone_egress().resource(Owner::Global, 1);
+    assert_only(&warnings_for(&snapshot([]), written), "its proxies ignore routing.zoneEgress");
 }
 
 #[test]

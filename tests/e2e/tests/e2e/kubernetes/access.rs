@@ -169,10 +169,20 @@ async fn check_quota_on_limits(cluster: &Cluster) -> Result<()> {
     assert_eq!(sidecar_limits().await?, json!({"cpu": "1", "memory": "512Mi"}));
 
     let max = json!({"cpu": "200m", "memory": "256Mi"});
-    let limits = json!({"type": "Container", "min": {"cpu": "30m"}, "max": max, "default": {"memory": "128Mi"}});
+    let limits = json!({"type": "Container", "min": {"cpu": "30m"}, "max": max, "default": {"cpu": "100m", "memory": "128Mi"}});
     let spec = json!({"limits": [limits]});
     let range = json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "small"}, "spec": spec});
     cluster.sh("kubectl -n team create -f -").stdin(&range.to_string()).ok().await?;
     let expected = json!({"cpu": "200m", "memory": "256Mi"});
-    wait_eq("the sidecar's limits", expected, sidecar_limits).await
+    wait_eq("the sidecar's limits", expected, sidecar_limits).await?;
+
+    // The application alone fills the pod's requests.
+    let mut whole: Value = serde_json::from_str(&pod())?;
+    let resources = json!({"limits": {"memory": "200Mi"}, "requests": {"memory": "200Mi"}});
+    whole["spec"]["resources"] = resources.clone();
+    whole["spec"]["containers"][0]["resources"] = resources;
+    let create = cluster.sh("kubectl -n team create --dry-run=server -f -");
+    let output = create.stdin(&whole.to_string()).ok().await?;
+    output.assert_stderr("limits the sidecar to cpu=200m and memory=200Mi");
+    Ok(())
 }
