@@ -106,7 +106,7 @@ sidecar:
   resources:
     requests: {cpu: 20m, memory: 48Mi}
   # Used only where a ResourceQuota requires a limit that no LimitRange, ContainerPatch or `resources` sets.
-  # For the sidecar, they also replace a LimitRange's smaller defaults, as far as that allows.
+  # Without such a quota, they also replace a LimitRange's smaller defaults for the sidecar, as far as that allows.
   quotaLimits: {cpu: 1000m, memory: 512Mi}
 
 cni:

@@ -308,7 +308,7 @@ impl Kubelet {
             Protocol::Http => "http",
             Protocol::Https => "https",
         };
-        let path = probe.path.strip_prefix('/').unwrap_or(&probe.path);
+        let path = escape_invalid_path(probe.path.strip_prefix('/').unwrap_or(&probe.path));
         let request = self.http.get(format!("{scheme}://{address}/{path}"));
         let request = request.headers(probe_headers(&probe.headers, user_agent)?);
         let mut response = request.send().await.map_err(reqwest::Error::without_url)?;
@@ -341,12 +341,27 @@ fn probe_client() -> reqwest::ClientBuilder {
         .http1_max_headers(MAX_HEADERS)
 }
 
+/// Like the kubelet, takes a path with an invalid escape literally, including what looks like its query.
+fn escape_invalid_path(target: &str) -> String {
+    let path = target.split(['?', '#']).next().unwrap_or_default();
+    let starts_with_code =
+        |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if path.split('%').skip(1).all(starts_with_code) {
+        return target.to_owned();
+    }
+    target.replace('%', "%25").replace('?', "%3F").replace('#', "%23")
+}
+
 /// Returns the headers that a probe declares, and those that the kubelet adds unless it does.
 fn probe_headers(declared: &[(String, String)], user_agent: HeaderValue) -> Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (name, value) in declared {
         headers.append(name.parse::<HeaderName>()?, HeaderValue::from_bytes(value.as_bytes())?);
     }
+
+    // A probe has no body, and the kubelet ignores these too.
+    headers.remove(header::CONTENT_LENGTH);
+    headers.remove(header::TRANSFER_ENCODING);
 
     headers.entry(header::USER_AGENT).or_insert(user_agent);
     headers.entry(header::CONNECTION).or_insert(HeaderValue::from_static("close"));
@@ -430,6 +445,20 @@ mod tests {
         for line in ["X-Token: é", "User-Agent: kube-probe/1.34", "Connection: close"] {
             assert!(head.contains(line), "{head}");
         }
+    }
+
+    #[test]
+    fn escapes_only_an_invalid_path() {
+        assert_eq!(escape_invalid_path("a%2Fb?c=100%"), "a%2Fb?c=100%");
+        assert_eq!(escape_invalid_path("100%"), "100%25");
+        assert_eq!(escape_invalid_path("a%zz?b"), "a%25zz%3Fb");
+    }
+
+    #[test]
+    fn probe_announces_no_body() {
+        let declared = [("Content-Length".to_owned(), "5".to_owned())];
+        let headers = probe_headers(&declared, HeaderValue::from_static("kube-probe")).unwrap();
+        assert!(!headers.contains_key(header::CONTENT_LENGTH));
     }
 
     #[tokio::test(start_paused = true)]

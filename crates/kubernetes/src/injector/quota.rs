@@ -94,12 +94,6 @@ impl Range {
     fn is_for_containers(&self) -> bool {
         self.scope == "Container"
     }
-
-    /// Returns whether it can reject a request for being too small.
-    fn has_min_request(&self, resource: Resource) -> bool {
-        let has_ratio = self.max_limit_request_ratio.get(resource).is_some();
-        self.is_for_containers() && (has_ratio || self.min.get(resource).is_some())
-    }
 }
 
 #[derive(Default, Deserialize)]
@@ -155,6 +149,7 @@ impl Quantity {
 }
 
 /// What a namespace demands of the resources of its pods.
+#[derive(Default)]
 struct Constraints {
     quotas: Vec<Quota>,
     ranges: Vec<Range>,
@@ -168,16 +163,9 @@ pub(super) async fn adapt_resources(
     limits: &Value,
     pod: &mut Value,
 ) -> Result<Option<String>> {
-    // The sidecar shares the resources of the pod, which its other containers may have requested in full.
-    if has_pod_resources(pod) {
-        for resource in Resource::ALL {
-            remove_requests(pod, resource, |_| true);
-        }
-    }
-
     // A LimitRange would have added a request, and a quota on limits rejects this pod anyway.
     if pod["spec"]["containers"][0]["resources"]["requests"].is_null() {
-        return Ok(None);
+        return Ok(Constraints::default().adapt(limits, pod));
     }
 
     let (quotas, ranges) = tokio::try_join!(
@@ -230,19 +218,12 @@ impl Constraints {
         wanted: &Value,
         pod: &mut Value,
     ) -> Option<Quantity> {
-        // The default request of the range then applies, which it allows.
-        if self.ranges.iter().any(|range| range.has_min_request(resource)) {
-            remove_requests(pod, resource, |_| true);
-        } else if has_pod_resources(pod)
-            && self.ranges.iter().any(|range| range.default_request.get(resource).is_some())
-        {
-            request_nothing(pod, resource);
-        }
+        self.adapt_requests(resource, pod);
 
+        let has_quota = self.quotas.iter().any(|quota| quota.requires_limit(resource));
         let Some(range) = self.ranges.iter().find(|range| range.default.get(resource).is_some())
         else {
-            let is_required = self.quotas.iter().any(|quota| quota.requires_limit(resource));
-            if !is_required || has_pod_resources(pod) {
+            if !has_quota || has_pod_resources(pod) {
                 return None;
             }
             add_limit(pod, resource, wanted);
@@ -251,6 +232,17 @@ impl Constraints {
 
         let default = range.default.get(resource)?;
         remove_requests(pod, resource, |request| default.is_less_than(request));
+
+        if range.max_limit_request_ratio.get(resource).is_some() {
+            lower_limits(pod, resource, wanted, range);
+            let lowered = Quantity::from_json(&sidecar_resources(pod)["limits"][resource.name()]);
+            return Some(lowered.unwrap_or_else(|| default.clone()));
+        }
+
+        // A higher limit would take the quota of pods that have yet to restart.
+        if has_quota {
+            return Some(default.clone());
+        }
 
         // The default is meant for applications.
         let wanted = Quantity::from_json(wanted);
@@ -261,6 +253,30 @@ impl Constraints {
         let default_request = range.default_request.get(resource).unwrap_or(default);
         limit_sidecar(pod, resource, &raised, default_request);
         Some(raised)
+    }
+
+    fn adapt_requests(&self, resource: Resource, pod: &mut Value) {
+        // The sidecar shares the resources of the pod, which its other containers may have requested in full.
+        if has_pod_resources(pod) {
+            remove_requests(pod, resource, |_| true);
+        }
+
+        let ranges = Vec::from_iter(self.ranges.iter().filter(|range| range.is_for_containers()));
+
+        // The default request of such a range applies instead, which it allows.
+        if ranges.iter().any(|range| range.max_limit_request_ratio.get(resource).is_some()) {
+            remove_requests(pod, resource, |_| true);
+            return;
+        }
+
+        // A container without a request would get the default, which can be the range's maximum.
+        for range in ranges {
+            if let Some(min) = range.min.get(resource) {
+                request_at_least(pod, resource, min);
+            } else if has_pod_resources(pod) && range.default_request.get(resource).is_some() {
+                request_at_least(pod, resource, &Quantity("0".to_owned()));
+            }
+        }
     }
 
     /// Returns the largest limit up to `wanted` that the sidecar may have, or `None` if that depends on its request.
@@ -341,10 +357,13 @@ fn remove_requests(pod: &mut Value, resource: Resource, is_removed: impl Fn(&Qua
     }
 }
 
-/// Keeps a LimitRange from adding its default request.
-fn request_nothing(pod: &mut Value, resource: Resource) {
+fn request_at_least(pod: &mut Value, resource: Resource, min: &Quantity) {
+    let name = resource.name();
     for container in unlimited_containers(pod, resource) {
-        json_patch::merge(container, &json!({"resources": {"requests": {resource.name(): "0"}}}));
+        let request = Quantity::from_json(&container["resources"]["requests"][name]);
+        if request.is_none_or(|request| request.is_less_than(min)) {
+            json_patch::merge(container, &json!({"resources": {"requests": {name: min.0}}}));
+        }
     }
 }
 
@@ -354,6 +373,31 @@ fn add_limit(pod: &mut Value, resource: Resource, limit: &Value) {
             SIDECAR => json!({"limits": {resource.name(): limit}}),
             _ => init_resources(resource),
         };
+        json_patch::merge(container, &json!({"resources": resources}));
+    }
+}
+
+/// Replaces the default limit of a range with a ratio where it is needlessly high. Its default request is then high too.
+fn lower_limits(pod: &mut Value, resource: Resource, wanted: &Value, range: &Range) {
+    let name = resource.name();
+    let Some(default) = range.default.get(resource) else { return };
+    let default_request = range.default_request.get(resource).unwrap_or(default);
+
+    for container in unlimited_containers(pod, resource) {
+        let limit = match text(&container["name"]) {
+            SIDECAR => Quantity::from_json(wanted),
+            _ => Quantity::from_json(&init_resources(resource)["limits"][name]),
+        };
+        let Some(mut limit) = limit else { continue };
+        if let Some(min) = range.min.get(resource).filter(|min| limit.is_less_than(min)) {
+            limit = min.clone();
+        }
+        if !limit.is_less_than(default) {
+            continue;
+        }
+
+        let request = if default_request.is_less_than(&limit) { default_request } else { &limit };
+        let resources = json!({"limits": {name: limit.0}, "requests": {name: request.0}});
         json_patch::merge(container, &json!({"resources": resources}));
     }
 }
@@ -444,9 +488,9 @@ mod tests {
     }
 
     #[test]
-    fn raised_limit_does_not_raise_the_request() {
+    fn requests_the_minimum_instead_of_the_default() {
         let fields = json!({"min": {"memory": "64Mi"}, "defaultRequest": {"memory": "96Mi"}});
-        assert_eq!(adapt_to(json!([range(fields)])).sidecar, memory("96Mi", "512Mi"));
+        assert_eq!(adapt_to(json!([range(fields)])).sidecar, memory("64Mi", "512Mi"));
     }
 
     #[test]
@@ -481,6 +525,24 @@ mod tests {
 
         assert_eq!(adapted.sidecar["limits"], Value::Null);
         assert!(adapted.warning.contains("memory=128Mi"), "{}", adapted.warning);
+    }
+
+    #[test]
+    fn never_requests_a_maximum_that_has_become_the_default() {
+        let max = json!({"memory": "8Gi"});
+        let base = json!({"max": max, "default": max, "defaultRequest": max});
+
+        let mut with_min = range(base.clone());
+        with_min["min"] = json!({"memory": "4Mi"});
+        let adapted = adapt_to(json!([with_min]));
+        assert_eq!(adapted.sidecar, json!({"requests": {"memory": "48Mi"}}));
+        assert_eq!(adapted.init, json!({"requests": {"memory": "48Mi"}}));
+
+        let mut with_ratio = range(base);
+        with_ratio["maxLimitRequestRatio"] = json!({"memory": "2"});
+        let adapted = adapt_to(json!([with_ratio]));
+        assert_eq!(adapted.sidecar, memory("512Mi", "512Mi"));
+        assert_eq!(adapted.init, memory("64Mi", "64Mi"));
     }
 
     #[test]

@@ -173,6 +173,10 @@ async fn check_quota_on_limits(cluster: &Cluster) -> Result<()> {
     let spec = json!({"limits": [limits]});
     let range = json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "small"}, "spec": spec});
     cluster.sh("kubectl -n team create -f -").stdin(&range.to_string()).ok().await?;
+    let expected = json!({"cpu": "100m", "memory": "128Mi"});
+    wait_eq("the sidecar's limits under a quota", expected, sidecar_limits).await?;
+
+    cluster.run("kubectl -n team delete quota limits").await?;
     let expected = json!({"cpu": "200m", "memory": "256Mi"});
     wait_eq("the sidecar's limits", expected, sidecar_limits).await?;
 

@@ -344,6 +344,12 @@ async fn check_scoped_quota(namespace: &Namespace<'_>) -> Result<()> {
     ensure!(format!("{error:#}").contains("must specify requests.cpu for: db"), "{error:#}");
     let generation = "get statefulset db -o jsonpath={.metadata.generation}";
     assert_eq!(namespace.kubectl(generation).await?.trim(), "1");
+
+    // A CronJob would fail only at its next run.
+    namespace.kubectl("create cronjob report --image=absent --schedule=@yearly").await?;
+    let error =
+        namespace.run_guide("2. Restart its pods").await.err().context("the step passes")?;
+    ensure!(format!("{error:#}").contains("must specify requests.cpu for: report"), "{error:#}");
     namespace.delete().await
 }
 
