@@ -32,7 +32,7 @@ async fn many_tags_do_not_enlarge_requests() -> Result<()> {
     let lab = Lab::loopback(topology).await?;
 
     let header = client_certificate(&lab).await?;
-    ensure!(header.len() < 4 << 10, "it has {} bytes", header.len());
+    ensure!(header.trim_matches('"').len() <= 3 << 10, "it has {} bytes", header.len());
     let (own, callers) = header.split_once(";Hash=").context("it has no hash")?;
     assert_eq!(own, "\"By=spiffe://default/billing");
     ensure!(callers.contains(";URI=spiffe://default/web;"), "{callers}");
