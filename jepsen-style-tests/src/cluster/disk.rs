@@ -20,7 +20,7 @@ const SHUTDOWN: &str = "import fcntl, os, struct, sys
 fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
 
 /// Removes the disk when stdin closes, which also happens if the harness is killed.
-const WATCHDOG: &str = r#"read -r _; umount --lazy "$0"; rm -rf "$0.img" "$0.copy""#;
+const WATCHDOG: &str = r#"read -r _; umount --lazy "$0"; rm -rf "$0.img" "$0.next" "$0.copy""#;
 
 #[derive(Debug)]
 pub(super) struct Disk {
@@ -64,6 +64,7 @@ impl Disk {
     pub(super) fn restore_power(&mut self) -> Result<()> {
         if !self.has_power {
             retry("the disk is unmounted", || run(Command::new("umount").arg(&self.mount_point)))?;
+            self.replace_image()?;
             self.mount()?;
             self.has_power = true;
         }
@@ -115,8 +116,16 @@ impl Disk {
         syncfs(File::open(&self.mount_point)?).context("failed to sync the disk")
     }
 
-    /// Mounts the image on a new loop device. Another mount namespace may still hold the previous
-    /// device, and reusing that would return the file system that was shut down.
+    /// Continues with a copy of the image. Another mount namespace may still hold the file system
+    /// that was shut down, whose device would later write its cached blocks over newer ones.
+    fn replace_image(&self) -> Result<()> {
+        let image = self.mount_point.with_extension("img");
+        let next = self.mount_point.with_extension("next");
+        run(Command::new("cp").arg("--sparse=always").args([&image, &next]))?;
+        fs::rename(next, image).context("failed to replace the disk's image")
+    }
+
+    /// Mounts the image on a new loop device.
     fn mount(&self) -> Result<()> {
         let image = self.mount_point.with_extension("img");
         let device = run(Command::new("losetup").args(["--find", "--show"]).arg(image))?;
@@ -137,4 +146,60 @@ impl Drop for Disk {
 pub(super) fn remove_dir(dir: &Path) -> Result<()> {
     let result = if dir.exists() { fs::remove_dir_all(dir) } else { Ok(()) };
     result.with_context(|| format!("failed to remove {}", dir.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use higuma_lab::require;
+    use tempfile::TempDir;
+
+    use super::*;
+
+    /// Starts a process that keeps a copy of all current mounts until its stdin closes.
+    fn hold_mounts() -> Result<Child> {
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", "echo; exec cat"]);
+        let mut holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+
+        let stdout = holder.stdout.as_mut().context("the process has no stdout")?;
+        stdout.read_exact(&mut [0])?;
+        Ok(holder)
+    }
+
+    /// Commits a new file to the journal, which leaves its directory dirty in the device's cache.
+    fn create_file(disk: &Disk, name: &str) -> Result<()> {
+        fs::create_dir_all(disk.data_dir())?;
+        File::create(disk.data_dir().join(name))?.sync_all()?;
+        Ok(())
+    }
+
+    #[test]
+    fn mount_from_before_a_power_cut_cannot_change_the_disk() -> Result<()> {
+        require!(Namespaces, LoopDevices);
+        let runtime = tokio::runtime::Runtime::new()?;
+        let _context = runtime.enter();
+
+        let dir = TempDir::with_prefix("higuma-chaos-")?;
+        let mut disk = Disk::create(dir.path().join("disk"))?;
+        let mut holder = hold_mounts()?;
+        create_file(&disk, "old")?;
+
+        disk.cut_power()?;
+        disk.wipe()?;
+        create_file(&disk, "new")?;
+        disk.sync()?;
+        // This empties the journal, whose replay would repair the damage.
+        disk.cut_power()?;
+        disk.restore_power()?;
+
+        holder.wait()?;
+        disk.cut_power()?;
+        disk.restore_power()?;
+
+        assert!(disk.data_dir().join("new").exists());
+        assert!(!disk.data_dir().join("old").exists());
+        Ok(())
+    }
 }

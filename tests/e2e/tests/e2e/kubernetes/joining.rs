@@ -213,6 +213,8 @@ async fn follow_guide(namespace: &Namespace<'_>, clients: &Clients) -> Result<()
     let metadata = json!({"name": "default", "labels": {"kuma.io/mesh": "default"}});
     let strict = json!({"apiVersion": "kuma.io/v1alpha1", "kind": "MeshTLS", "metadata": metadata, "spec": strict});
     namespace.apply(&strict).await?;
+    // The dry run of a CronJob's pod must not stop step 2.
+    namespace.kubectl("create cronjob report --image=absent --schedule=@yearly").await?;
 
     namespace.run_guide("1. Allow its callers").await?;
     namespace.run_guide("2. Restart its pods").await?;
