@@ -195,6 +195,7 @@ async fn follow_guide(namespace: &Namespace<'_>, clients: &Clients) -> Result<()
     tokio::try_join!(
         deploy(httpd_pod(cluster), httpd_service),
         deploy(demo_pod(cluster, "abrupt"), service("abrupt")),
+        deploy(without_sidecar(demo_pod(cluster, "exempt")), service("exempt")),
     )?;
 
     let httpd = namespace.cluster_ip("httpd").await?;
@@ -218,6 +219,8 @@ async fn follow_guide(namespace: &Namespace<'_>, clients: &Clients) -> Result<()
 
     namespace.run_guide("1. Allow its callers").await?;
     namespace.run_guide("2. Restart its pods").await?;
+    let generation = "get deployment exempt -o jsonpath={.metadata.generation}";
+    assert_eq!(namespace.kubectl(generation).await?.trim(), "1", "it has opted out");
     assert_eq!(namespace.count_sidecars().await?, 2);
     inside.check().await.context("while joining")?;
     outside.finish().await.context("while joining")?;
