@@ -8,6 +8,7 @@ mod names;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use higuma_policy::services::{ExternalService, MultiZoneService};
 
@@ -88,6 +89,12 @@ fn warnings(
     lines.extend(withdrawn.take(MAX_LINES));
     let deleted = externals().filter(|key| after.get(key).is_none()).take(MAX_LINES);
     lines.extend(deleted.filter_map(|key| intercepted_server_warning(before, after, key)));
+    let has_lost_host = |key: &&Key| {
+        let host = intercepted_host(before, key);
+        host.is_some() && host != intercepted_host(after, key)
+    };
+    let lost_hosts = externals().filter(has_lost_host).take(MAX_LINES);
+    lines.extend(lost_hosts.filter_map(|key| expiring_vip_warning(before, after, key)));
 
     // Deleting a Zone also deletes the global's copies of its proxies.
     if changed.keys().all(|key| key.kind() != Kind::Zone) {
@@ -153,6 +160,36 @@ fn withdrawn_name_warning(before: &Snapshot, after: &Snapshot, key: &Key) -> Opt
          those applications to {}.mesh",
         old.service()
     ))
+}
+
+/// Returns the host name that an ExternalService makes transparent proxies resolve to a VIP.
+fn intercepted_host(state: &Snapshot, key: &Key) -> Option<String> {
+    let external = state.get(key)?.decode::<ExternalService>().ok()?;
+    let host = external.servers().endpoints.pop()?.address;
+    let is_name = host.parse::<IpAddr>().is_err();
+    (is_name && external.intercepts_address()).then_some(host)
+}
+
+/// Warns that a server's host name loses its VIP, which a client that never resolves it again goes on calling.
+fn expiring_vip_warning(before: &Snapshot, after: &Snapshot, key: &Key) -> Option<String> {
+    let host = intercepted_host(before, key)?;
+    for other in after.in_mesh(Kind::ExternalService, key.mesh()) {
+        if intercepted_host(after, &other.key).as_ref() == Some(&host) {
+            return None;
+        }
+    }
+
+    let mut proxies = after.in_mesh(Kind::Dataplane, key.mesh());
+    let has_transparent_proxy = proxies.any(|proxy| {
+        let dataplane = proxy.decode::<Dataplane>();
+        dataplane.is_ok_and(|dataplane| dataplane.networking.transparent().is_some())
+    });
+    has_transparent_proxy.then(|| {
+        format!(
+            "{host} no longer resolves to a VIP, and calls to that VIP fail in an hour, or as soon \
+             as they need mTLS: reload the applications that resolve names only once, as nginx does"
+        )
+    })
 }
 
 /// Warns if a zone that was limited to some meshes no longer is.

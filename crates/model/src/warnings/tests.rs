@@ -38,18 +38,49 @@ fn warnings_for(state: &Snapshot, put: Resource) -> Vec<String> {
     change_warnings(state, &after, &[key])
 }
 
-#[test]
-fn warns_before_deleting_a_server_that_transparent_proxies_intercept() {
-    let external = |settings: &str| {
-        let networking = format!(r#"{{"address":"pay.test:80"{settings}}}"#);
-        let spec = format!(r#"{{"networking":{networking},"tags":{{"{SERVICE}":"pay"}}}}"#);
-        policy(Kind::ExternalService, "pay", &spec)
-    };
-    let mut client = proxy("web");
+/// Builds an ExternalService of the service `pay`. `settings` are further JSON fields of its `networking`.
+fn external_service(name: &str, address: &str, settings: &str) -> Resource {
+    let networking = format!(r#"{{"address":"{address}"{settings}}}"#);
+    let spec = format!(r#"{{"networking":{networking},"tags":{{"{SERVICE}":"pay"}}}}"#);
+    policy(Kind::ExternalService, name, &spec)
+}
+
+fn transparent_proxy(service: &str) -> Resource {
+    let mut client = proxy(service);
     let mut spec = client.decode::<Dataplane>().unwrap();
     let ports = serde_json::json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
     spec.networking.transparent_proxying = serde_json::from_value(ports).unwrap();
     client.spec = crate::Spec::Json(serde_json::to_string(&spec).unwrap().into());
+    client
+}
+
+#[test]
+fn warns_when_a_host_name_loses_its_vip() {
+    let client = transparent_proxy("web");
+    let server = external_service("pay", "pay.test:80", "");
+    let before = snapshot([client.clone(), server.clone()]);
+    let warns = |before: &Snapshot, after: Vec<Resource>| {
+        let lines = change_warnings(before, &snapshot(after), &[]);
+        lines.iter().any(|line| line.contains("no longer resolves to a VIP"))
+    };
+
+    assert!(warns(&before, vec![client.clone()]));
+    assert!(warns(&before, vec![client.clone(), proxy("pay")]));
+    let disabled = external_service("pay", "pay.test:80", r#","disableHostDNSEntry":true"#);
+    assert!(warns(&before, vec![client.clone(), disabled]));
+    assert!(warns(&before, vec![client.clone(), external_service("pay", "new.test:80", "")]));
+
+    assert!(!warns(&before, vec![client.clone(), external_service("pay", "pay.test:81", "")]));
+    assert!(!warns(&before, vec![client.clone(), external_service("other", "pay.test:80", "")]));
+    assert!(!warns(&snapshot([proxy("web"), server]), vec![proxy("web")]));
+    let by_address = snapshot([client.clone(), external_service("pay", "192.0.2.1:80", "")]);
+    assert!(!warns(&by_address, vec![client]));
+}
+
+#[test]
+fn warns_before_deleting_a_server_that_transparent_proxies_intercept() {
+    let external = |settings: &str| external_service("pay", "192.0.2.1:80", settings);
+    let client = transparent_proxy("web");
     let delete = |external: Resource, others: &[Resource]| {
         let before = snapshot(others.iter().cloned().chain([external]));
         change_warnings(&before, &snapshot(others.iter().cloned()), &[])
