@@ -48,7 +48,7 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_STARTUP_DELAY: Duration = Duration::from_secs(4);
 
 /// The host's resolver settings.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Resolver {
     /// The servers to forward to, in order.
     pub servers: Vec<SocketAddr>,
@@ -58,6 +58,8 @@ pub struct Resolver {
     pub searches_first: bool,
     /// How long clients wait for one server, if the host sets that.
     pub timeout: Option<Duration>,
+    /// The names in the hosts file, in lower case and without a final dot.
+    pub hosts: BTreeSet<String>,
 }
 
 impl Resolver {
@@ -70,6 +72,13 @@ impl Resolver {
     /// Returns how long a response can be held back before the client gives up on it.
     fn response_timeout(&self) -> Duration {
         self.timeout.unwrap_or(DEFAULT_CLIENT_TIMEOUT).min(SERVER_TIMEOUT) * 4 / 5
+    }
+
+    /// Returns whether the host wants the real address of a name that the mesh could answer with a VIP.
+    ///
+    /// Most clients find such a name in the hosts file. Those that send a query must not get another kind of address.
+    fn pins(&self, name: &str) -> bool {
+        self.hosts.contains(name) && !is_mesh_name(name)
     }
 
     /// Splits a name that consists of a mesh name and a search domain.
@@ -185,16 +194,19 @@ impl DnsProxy {
         mut forwards: Forwards,
     ) -> Infallible {
         let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
-        let (mut cache, mut names) = (Cache::default(), self.names.clone());
+        let mut cache = Cache::default();
+        let mut names = self.names.clone();
+        let mut resolver = self.resolver.clone();
         loop {
             let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
             let query = &buffer[..length];
             if !is_query(query) {
                 continue;
             }
-            // An error means that the table no longer changes.
-            if names.has_changed().unwrap_or(false) {
+            // An error means that the value no longer changes.
+            if names.has_changed().unwrap_or(false) || resolver.has_changed().unwrap_or(false) {
                 names.mark_unchanged();
+                resolver.mark_unchanged();
                 cache = Cache::default();
             }
             if let Some((result, response)) = cache.get(query) {
@@ -232,14 +244,17 @@ impl DnsProxy {
     fn answer(&self, query: &[u8]) -> Option<(QueryResult, Vec<u8>)> {
         let request = Message::from_vec(query).ok()?;
         let [question] = &request.queries[..] else { return None };
+        let name = question.name().to_ascii().trim_end_matches('.').to_ascii_lowercase();
+        if self.resolver.borrow().pins(&name) {
+            return None;
+        }
+
         let answer = lookup(&self.names.borrow(), question);
-        let name = || question.name().to_ascii().trim_end_matches('.').to_ascii_lowercase();
         if answer == Answer::NoSuchName {
-            let name = name();
             (self.on_unknown)(&name);
             self.searches.record(Expansion { mesh_name: &name, position: None });
         }
-        let is_expanded = answer == Answer::Forward && self.is_expanded(&name());
+        let is_expanded = answer == Answer::Forward && self.is_expanded(&name);
         let mut reply =
             Reply::local(if is_expanded { Answer::NoSuchName } else { answer }, question)?;
         if let Err(code) = validate(&request.metadata, request.edns.as_ref(), Some(question)) {
@@ -545,6 +560,16 @@ mod tests {
     async fn respond(server: &UdpSocket, code: ResponseCode) {
         let client = receive(server).await;
         server.send_to(&response(code), client).await.unwrap();
+    }
+
+    #[test]
+    fn hosts_file_pins_no_mesh_name() {
+        let hosts = ["api.mesh", "pay.test"].map(str::to_owned);
+        let resolver = Resolver { hosts: hosts.into(), ..Resolver::default() };
+
+        assert!(resolver.pins("pay.test"));
+        assert!(!resolver.pins("other.test"));
+        assert!(!resolver.pins("api.mesh"));
     }
 
     #[test]

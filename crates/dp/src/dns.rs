@@ -1,5 +1,6 @@
 //! The agent's DNS proxy, to which a transparent proxy's host redirects its queries.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::path::Path;
 use std::sync::Arc;
@@ -17,6 +18,9 @@ use crate::health::is_listening;
 const DNS_PORT: u16 = 53;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const MAX_RESOLV_CONF_BYTES: u64 = 64 << 10;
+const HOSTS: &str = "/etc/hosts";
+/// A larger file, such as a block list, is ignored.
+const MAX_HOSTS_BYTES: u64 = 256 << 10;
 /// glibc ignores further servers.
 const MAX_SERVERS: usize = 3;
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -55,7 +59,24 @@ fn parse_resolver(text: &str) -> Resolver {
     let options = values(&["options"]).flatten();
     let mut ndots = options.filter_map(|option| option.strip_prefix("ndots:")?.parse().ok());
     let searches_first = ndots.next_back().is_some_and(|dots: u8| dots > 1);
-    Resolver { servers, search: search.collect(), searches_first, timeout }
+    Resolver { servers, search: search.collect(), searches_first, timeout, hosts: BTreeSet::new() }
+}
+
+/// Returns the names in the hosts file.
+fn listed_hosts() -> BTreeSet<String> {
+    let bytes = higuma_files::read(Path::new(HOSTS), MAX_HOSTS_BYTES).unwrap_or_default();
+    parse_hosts(&String::from_utf8_lossy(&bytes))
+}
+
+fn parse_hosts(text: &str) -> BTreeSet<String> {
+    let mut hosts = BTreeSet::new();
+    for line in text.lines() {
+        let entry = line.split_once('#').map_or(line, |(entry, _comment)| entry);
+        for name in entry.split_whitespace().skip(1) {
+            hosts.insert(name.trim_end_matches('.').to_ascii_lowercase());
+        }
+    }
+    hosts
 }
 
 /// Parses an address, or a link-local one with its interface.
@@ -85,7 +106,7 @@ pub(crate) fn start(
     (tasks, done): (&mut Tasks, &tokio_util::sync::CancellationToken),
 ) -> anyhow::Result<()> {
     let current = move || {
-        let settings = resolver();
+        let settings = Resolver { hosts: listed_hosts(), ..resolver() };
         for server in &settings.servers {
             announce(*server, port);
         }
@@ -122,7 +143,11 @@ pub(crate) fn start(
     let stop = tasks.token();
     tasks.spawn("resolv.conf", async move {
         while stop.run_until_cancelled(tokio::time::sleep(RELOAD_INTERVAL)).await.is_some() {
-            sender.send_replace(current());
+            // A change empties the proxy's cache.
+            let settings = current();
+            if settings != *sender.borrow() {
+                sender.send_replace(settings);
+            }
         }
         Ok(())
     });
@@ -197,5 +222,11 @@ mod tests {
         assert_eq!(format!("{servers:?}"), "[[fe80::1%1]:53, 10.0.0.1:53]");
         assert_eq!(search, ["a.test", "b.test"]);
         assert_eq!(parse_resolver("").servers, []);
+    }
+
+    #[test]
+    fn parses_hosts() {
+        let text = "# 192.0.2.1 old.test\n192.0.2.2\tPay.test. pay # main\n::1 localhost\n\n";
+        assert_eq!(Vec::from_iter(parse_hosts(text)), ["localhost", "pay", "pay.test"]);
     }
 }

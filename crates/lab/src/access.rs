@@ -192,6 +192,19 @@ impl Lab {
         Ok(self.nodes(selector)?.iter().try_for_each(write)?)
     }
 
+    /// Sets `/etc/hosts` in the same way, on nodes that have their own `/etc/resolv.conf`. Processes that
+    /// started after an earlier call see the change too.
+    pub fn set_hosts(&self, selector: &str, contents: &str) -> Result<()> {
+        for node in self.nodes(selector)? {
+            std::fs::write(self.hosts(&node), contents)?;
+        }
+        Ok(())
+    }
+
+    fn hosts(&self, node: &Node) -> PathBuf {
+        self.dir().join(format!("etc/{}.hosts", node.name))
+    }
+
     pub(crate) fn command(&self, node: &str, program: impl AsRef<OsStr>) -> Result<Command> {
         let node = self.node(node)?;
         let (network, resolv_conf) = (self.backend.network(&node)?, self.resolv_conf(&node));
@@ -200,9 +213,13 @@ impl Lab {
             self.set_resolv_conf(&node.name, "nameserver 127.0.0.1\n")?;
         }
         let mut command = clean_env(if resolv_conf.exists() {
-            let script = r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#;
+            let script = r#"mount --bind "$0" /etc/resolv.conf
+                [ ! -e "$1" ] || mount --bind "$1" /etc/hosts
+                shift
+                exec "$@""#;
             let mut command = network.command("unshare");
-            command.args(["--mount", "sh", "-c", script]).arg(resolv_conf).arg(program);
+            command.args(["--mount", "sh", "-ec", script]);
+            command.arg(resolv_conf).arg(self.hosts(&node)).arg(program);
             command
         } else {
             network.command(program)

@@ -278,6 +278,35 @@ async fn busy_port_of_an_external_service_forgets_a_deleted_name() -> Result<()>
     lab.finish()
 }
 
+#[tokio::test]
+async fn name_in_the_hosts_file_keeps_its_real_address() -> Result<()> {
+    require!(Namespaces, Binary("dig"), Binary("dnsmasq"));
+    let topology =
+        Topology::new().zone("east", 1).workload("east", Workload::new("web").transparent());
+    let lab = Lab::temporary(topology, Namespaces::new()?).await?;
+    let host = lab.address("remote-east")?;
+    lab.set_resolv_conf("web", &format!("nameserver {host}\n"))?;
+    lab.set_hosts("web", "127.0.0.1 localhost\n")?;
+    let _resolver = dnsmasq(&lab, "remote-east", [format!("--host-record=db.test,{host}")])?;
+    lab.up().await?;
+
+    let networking = json!({"address": "db.test:7001"});
+    let tags = json!({"kuma.io/service": "db"});
+    let external =
+        json!({"type": "ExternalService", "name": "db", "networking": networking, "tags": tags});
+    lab.apply(&external.to_string()).await?;
+    // Without a cookie, the query repeats, and the agent caches its response.
+    let has_vip = async || Ok(resolve(&lab, "web", "+nocookie db.test").await? != host);
+    wait_eq("whether the name has a VIP", true, has_vip).await?;
+
+    lab.set_hosts("web", &format!("127.0.0.1 localhost\n{host} db.test\n"))?;
+    wait_eq("whether the listed name has a VIP", false, has_vip).await?;
+
+    lab.set_hosts("web", "127.0.0.1 localhost\n")?;
+    wait_eq("whether the name has a VIP again", true, has_vip).await?;
+    lab.finish()
+}
+
 /// A client that has cached the VIP of a deleted ExternalService still reaches its server.
 async fn check_withdrawn_name(lab: &Lab, host: Ipv4Addr) -> Result<()> {
     const NAME: &str = "b.example.test";
