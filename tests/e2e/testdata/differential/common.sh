@@ -129,6 +129,9 @@ serve_outside() {
     for port in 7012 7013; do
         socat "TCP-LISTEN:$port,fork" SYSTEM:'echo; cat' &
     done
+    for port in 7014 7015; do
+        socat "TCP-LISTEN:$port,fork,oobinline" EXEC:'head -n 1' &
+    done
     serve_postgres
 }
 

@@ -47,7 +47,7 @@ pod() { # function, metadata
 metadata: {$2, annotations: {
   kuma.io/direct-access-services: raw_servers_svc_8081,
   traffic.kuma.io/exclude-inbound-ports: '9100',
-  traffic.kuma.io/exclude-outbound-ports: '5433,7013',
+  traffic.kuma.io/exclude-outbound-ports: '5433,7013,7015',
   traffic.kuma.io/exclude-outbound-ips: $EXCLUDED}},
 spec: {terminationGracePeriodSeconds: 90, enableServiceLinks: false,
   dnsConfig: {options: [{name: ndots, value: '2'}]}, volumes: [$volumes], containers: [{

@@ -19,7 +19,7 @@ if has_all_rows; then
 fi
 
 # The remedies of workloads.yaml.
-exclusions=(--exclude-inbound-ports 82,7002,8093,8095,9100 --exclude-outbound-ports 5433,7013,9100 --exclude-outbound-networks "$EXCLUDED,127.0.0.56")
+exclusions=(--exclude-inbound-ports 82,7002,8093,8095,9100 --exclude-outbound-ports 5433,7013,7015,9100 --exclude-outbound-networks "$EXCLUDED,127.0.0.56")
 
 higuma() {
     HOME=$PWD XDG_CONFIG_HOME=$PWD "$HIGUMA" "$@"

@@ -443,6 +443,21 @@
     remedy: Reuse connections, set `net.ipv4.tcp_tw_reuse=1`, or exclude the destination.
     remedied: count_ports 7013
 
+- name: urgent-data
+  pace: once
+  setup: |
+    send_urgent() { # port
+        perl -MSocket -e 'send(STDOUT, "before", 0); send(STDOUT, "!", MSG_OOB); send(STDOUT, "after\n", 0)' >&3 &&
+            timeout 20 head -n 1 <&3
+    } 3<>/dev/tcp/$OUTSIDE/$1
+  call: send_urgent 7014
+  expect: before!after
+  difference:
+    description: TCP urgent data is dropped. Telnet, FTP's `ABOR` and Oracle's out-of-band breaks use it.
+    output: beforeafter
+    remedy: Turn it off, as with Oracle's `DISABLE_OOB=ON`, or exclude the port.
+    remedied: send_urgent 7015
+
 - name: shared-connections
   setup: |
     count_connections() { # address

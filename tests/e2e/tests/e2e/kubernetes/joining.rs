@@ -19,6 +19,7 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     follow_guide(&Namespace::create(cluster, "store").await?, &clients).await?;
     check_forbidden_sidecars(&Namespace::create(cluster, "baseline").await?).await?;
     check_scoped_quota(&Namespace::create(cluster, "scoped").await?).await?;
+    check_remaining_sidecar(&Namespace::create(cluster, "remaining").await?).await?;
     check_mixed_service(&Namespace::create(cluster, "mixed").await?, &clients).await?;
     check_edited_service(&Namespace::create(cluster, "edited").await?, &clients).await?;
     cluster.run("kubectl delete namespace clients --wait=false").await?;
@@ -355,6 +356,19 @@ async fn check_scoped_quota(namespace: &Namespace<'_>) -> Result<()> {
     let error =
         namespace.run_guide("2. Restart its pods").await.err().context("the step passes")?;
     ensure!(format!("{error:#}").contains("must specify requests.cpu for: report"), "{error:#}");
+    namespace.delete().await
+}
+
+/// The steps to leave must fail while a pod that no rollout replaces has a sidecar.
+async fn check_remaining_sidecar(namespace: &Namespace<'_>) -> Result<()> {
+    let name = &namespace.name;
+    namespace.kubectl(&format!("label namespace {name} kuma.io/sidecar-injection=enabled")).await?;
+    namespace.kubectl("wait --for=create serviceaccount/default").await?;
+    namespace.kubectl("run bare --image=absent").await?;
+
+    let error =
+        namespace.run_guide("Remove an application").await.err().context("the step passes")?;
+    ensure!(format!("{error:#}").contains("still have sidecars: pod/bare"), "{error:#}");
     namespace.delete().await
 }
 
