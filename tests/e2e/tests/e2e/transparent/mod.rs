@@ -5,6 +5,7 @@ mod callers;
 mod dns;
 mod install;
 mod outside;
+mod own_address;
 mod services;
 mod traffic;
 
