@@ -1,7 +1,12 @@
 //! Resources that several tests use. They belong to mesh `default` unless stated otherwise.
 
 use higuma_lab::{ALLOW_ALL, MTLS_MESH, Workload, port};
-use serde_json::json;
+use serde_json::{Value, json};
+
+/// Joins documents into one YAML stream.
+pub fn yaml_stream(documents: &[Value]) -> String {
+    documents.iter().map(|document| format!("---\n{document}\n")).collect()
+}
 
 /// Returns a replacement for [`ALLOW_ALL`] that allows traffic only to `destination`.
 pub fn permission(destination: &str) -> String {

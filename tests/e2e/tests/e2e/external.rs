@@ -115,8 +115,7 @@ fn allow_web(name: &str, target: &Value) -> Value {
 }
 
 async fn apply(lab: &Lab, documents: &[Value]) -> Result<Output> {
-    lab.apply(&documents.iter().map(|document| format!("---\n{document}\n")).collect::<String>())
-        .await
+    lab.apply(&manifest::yaml_stream(documents)).await
 }
 
 async fn wait_status(lab: &Lab, client: &str, service: &str, status: u16) -> Result<()> {

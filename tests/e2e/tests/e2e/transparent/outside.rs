@@ -31,7 +31,7 @@ async fn only_declared_destinations_leave_the_mesh() -> Result<()> {
         json!({"type": "ExternalService", "name": "a", "networking": {"address": format!("{host}:7002")}, "tags": {"kuma.io/service": "legacy"}}),
         json!({"type": "MeshExternalService", "name": "shop", "spec": {"match": {"port": 80, "protocol": "http"}, "endpoints": [{"address": host, "port": 7003}]}}),
     ];
-    lab.apply(&documents.map(|document| format!("---\n{document}\n")).concat()).await?;
+    lab.apply(&manifest::yaml_stream(&documents)).await?;
     for (url, expected) in [
         (format!("{host}:7001"), "7001"),
         (format!("{host}:7002"), "7002"),

@@ -49,7 +49,7 @@ async fn taking_an_address_out_of_the_mesh_fails_no_call() -> Result<()> {
     let _servers = start_servers(&lab, host, &authority)?;
     let mut services = external_services(&authority);
     let restriction = "networking: {outbound: {passthrough: false}}";
-    lab.apply(&format!("{MTLS_MESH}{restriction}\n{}", manifest(&services))).await?;
+    lab.apply(&format!("{MTLS_MESH}{restriction}\n{}", manifest::yaml_stream(&services))).await?;
 
     let plaintext_url = format!("http://{NAME}:{PLAINTEXT_PORT}");
     wait_eq("whether the name has a VIP", true, async || {
@@ -90,7 +90,7 @@ async fn taking_an_address_out_of_the_mesh_fails_no_call() -> Result<()> {
         for service in &mut services {
             service["networking"]["disableHostDNSEntry"] = true.into();
         }
-        lab.apply(&manifest(&services)).await?;
+        lab.apply(&manifest::yaml_stream(&services)).await?;
 
         // Step 4.
         wait_eq("the name's address", IpAddr::from(host), || resolve(&lab, "web", NAME)).await
@@ -148,8 +148,4 @@ fn external_services(authority: &Authority) -> Vec<Value> {
         },
     });
     vec![plaintext, tls]
-}
-
-fn manifest(documents: &[Value]) -> String {
-    documents.iter().map(|document| format!("---\n{document}\n")).collect()
 }
