@@ -1,5 +1,6 @@
 //! The steps of "Take a server's own address out of the mesh" in the guide to external services.
 
+use std::cell::Cell;
 use std::net::{IpAddr, Ipv4Addr};
 
 use higuma_e2e::*;
@@ -71,10 +72,12 @@ async fn taking_an_address_out_of_the_mesh_fails_no_call() -> Result<()> {
         curl(&lab, "web", &plaintext_url).args(["--fail", "--resolve", &cached_vip]).ok().await?;
         Ok(())
     };
+    let is_done = Cell::new(false);
     let keep_calling = async {
-        loop {
+        while !is_done.get() {
             call_all().await?;
         }
+        call_all().await
     };
     let steps = async {
         // Step 1.
@@ -93,14 +96,11 @@ async fn taking_an_address_out_of_the_mesh_fails_no_call() -> Result<()> {
         lab.apply(&manifest::yaml_stream(&services)).await?;
 
         // Step 4.
-        wait_eq("the name's address", IpAddr::from(host), || resolve(&lab, "web", NAME)).await
+        wait_eq("the name's address", IpAddr::from(host), || resolve(&lab, "web", NAME)).await?;
+        is_done.set(true);
+        Ok(())
     };
-    let result: Result<()> = tokio::select! {
-        result = keep_calling => result,
-        result = steps => result,
-    };
-    result?;
-    call_all().await?;
+    tokio::try_join!(keep_calling, steps)?;
 
     // Only now can a caller use TLS itself.
     lab.write("partner-ca.pem", &authority.0.pem())?;
