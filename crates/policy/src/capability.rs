@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::kind::items;
 use crate::schema::{formats, log_format};
-use crate::violation::path;
+use crate::violation::Path;
 
 /// The header with which a zone confirms, on an ADS stream, that it leaves out what the host refuses.
 pub const CAPABILITIES_HEADER: &str = "higuma-capabilities";
@@ -233,28 +233,28 @@ pub struct Requirement {
 /// Returns the fields of a canonical `spec` that need a capability, in the order of its `schema`.
 pub fn requirements(schema: &Value, spec: &Value) -> Vec<Requirement> {
     let mut found = Vec::new();
-    collect(schema, spec, "", &mut found);
+    collect(schema, spec, &Path::Root, &mut found);
     found
 }
 
-fn collect(schema: &Value, value: &Value, at: &str, found: &mut Vec<Requirement>) {
+fn collect(schema: &Value, value: &Value, at: &Path<'_>, found: &mut Vec<Requirement>) {
     let field_type = FieldType::from_schema(schema);
     if let Some(capability) = field_type.and_then(|field_type| field_type.capability(value)) {
         let text = value.as_str().map(str::to_owned);
-        found.push(Requirement { field: at.to_owned(), capability, text });
+        found.push(Requirement { field: at.to_string(), capability, text });
     }
 
     let Value::Object(fields) = value else {
         for (index, item) in items(value).iter().enumerate() {
-            collect(&schema["items"], item, &path::index(at, index), found);
+            collect(&schema["items"], item, &at.index(index), found);
         }
         return;
     };
     for (name, field) in fields {
         if let Some(property) = schema["properties"].get(name) {
-            collect(property, field, &path::field(at, name), found);
+            collect(property, field, &at.field(name), found);
         } else if schema["additionalProperties"].is_object() {
-            collect(&schema["additionalProperties"], field, &path::key(at, name), found);
+            collect(&schema["additionalProperties"], field, &at.key(name), found);
         }
     }
 }

@@ -12,8 +12,8 @@ use serde_json::Value;
 use crate::evaluate::{Apply, Target};
 use crate::plan::{Client, ClusterSettings, InboundPlan, OutboundPlan, ProxySettings, RoutePlan};
 use crate::policy::References;
-use crate::schema::{self, Walker};
-use crate::violation::{Field, Violation, Violations};
+use crate::schema::{self, Node, Walker};
+use crate::violation::{Field, Path, Violation, Violations};
 pub(crate) use shape::{Section, Shape};
 
 /// Why a configuration cannot be applied to an inbound or outbound. The plan must be unchanged.
@@ -183,13 +183,17 @@ impl PolicyKind {
 
     /// Returns the JSON Schema of the kind's spec, with all subschemas inlined.
     pub fn schema(&self) -> &'static Value {
+        self.root_node().json
+    }
+
+    fn root_node(&self) -> &'static Node {
         schema::cached(self.name, || schema::describe(self.shape.schema(), self.about))
     }
 
     /// Validates a spec and converts it to its canonical form.
     pub fn parse(&self, spec: &Value, source: SpecSource) -> ParsedSpec {
         let mut walker = Walker::new(source, self.is_legacy());
-        let canonical = walker.walk(self.schema(), spec, "");
+        let canonical = walker.walk(self.root_node(), spec, &Path::Root);
         let violations = RefCell::new(Violations::default());
         let root = Field::root(&violations);
         if source == SpecSource::User || !self.is_legacy() {

@@ -86,40 +86,91 @@ impl Violations {
     }
 }
 
+/// The position of a value in a spec. It borrows its ancestors and becomes text only when it is
+/// displayed, so a valid spec allocates nothing for its paths.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Path<'a> {
+    Root,
+    /// The field at the relative path `name`, which may be empty and is never user input.
+    Field {
+        parent: &'a Self,
+        name: &'a str,
+    },
+    /// An entry of a map.
+    Entry {
+        parent: &'a Self,
+        key: &'a str,
+    },
+    /// An item of the list at the relative path `list`, which may be empty.
+    Item {
+        parent: &'a Self,
+        list: &'a str,
+        index: usize,
+    },
+}
+
+impl<'a> Path<'a> {
+    pub(crate) fn field(&'a self, name: &'a str) -> Self {
+        Self::Field { parent: self, name }
+    }
+
+    pub(crate) fn key(&'a self, key: &'a str) -> Self {
+        Self::Entry { parent: self, key }
+    }
+
+    pub(crate) fn index(&'a self, index: usize) -> Self {
+        Self::Item { parent: self, list: "", index }
+    }
+}
+
+impl fmt::Display for Path<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = match *self {
+            Self::Root => String::new(),
+            Self::Field { parent, name } => path::join(&parent.to_string(), name),
+            Self::Entry { parent, key } => path::key(&parent.to_string(), key),
+            Self::Item { parent, list, index } => {
+                path::index(&parent.field(list).to_string(), index)
+            }
+        };
+        f.write_str(&text)
+    }
+}
+
 /// A field of a spec that is being validated.
 pub(crate) struct Field<'a> {
-    path: String,
+    path: Path<'a>,
     violations: &'a RefCell<Violations>,
 }
 
 impl<'a> Field<'a> {
     pub(crate) fn root(violations: &'a RefCell<Violations>) -> Self {
-        Self { path: String::new(), violations }
+        Self { path: Path::Root, violations }
     }
 
     /// Returns the nested field at the relative path `name`.
-    pub(crate) fn field(&self, name: &str) -> Self {
-        Self { path: path::join(&self.path, name), ..*self }
+    pub(crate) fn field(&'a self, name: &'a str) -> Self {
+        Self { path: self.path.field(name), ..*self }
     }
 
-    pub(crate) fn key(&self, key: &str) -> Self {
-        Self { path: path::key(&self.path, key), ..*self }
+    pub(crate) fn key(&'a self, key: &'a str) -> Self {
+        Self { path: self.path.key(key), ..*self }
     }
 
-    /// Returns the items of the list `name`, each with its field.
+    /// Returns the items of the list at the relative path `list`, each with its field.
     pub(crate) fn each<T>(
-        &self,
-        name: &str,
+        &'a self,
+        list: &'a str,
         items: impl IntoIterator<Item = T>,
     ) -> impl Iterator<Item = (Self, T)> {
-        let list = self.field(name);
-        let items = items.into_iter().enumerate();
-        items
-            .map(move |(index, item)| (Self { path: path::index(&list.path, index), ..list }, item))
+        items.into_iter().enumerate().map(move |(index, item)| {
+            let path = Path::Item { parent: &self.path, list, index };
+            (Self { path, ..*self }, item)
+        })
     }
 
     pub(crate) fn reject(&self, reason: impl Into<String>) {
-        self.violations.borrow_mut().add(&self.path, reason);
+        self.violations.borrow_mut().add(self.path.to_string(), reason);
     }
 
     /// Rejects the nested field `name`, or this one if `name` is empty, unless `is_valid`.

@@ -150,8 +150,8 @@ impl Conf for MeshIdentity {
             at.field("spiffeID").reject(reason);
         }
         let Some(bundled) = self.bundled() else { return };
-        let (at, is_generated) =
-            (at.field("provider").field("bundled"), bundled.autogenerate.enabled);
+        let at = at.field("provider.bundled");
+        let is_generated = bundled.autogenerate.enabled;
         let reason = "must have exactly one of autogenerate.enabled and ca";
         at.ensure(is_generated != bundled.ca.is_some(), "", reason);
         let is_confirmed = !is_generated || bundled.insecure_allow_self_signed;

@@ -12,6 +12,7 @@
 
 pub(crate) mod formats;
 pub(crate) mod log_format;
+mod node;
 pub(crate) mod regex;
 mod walk;
 
@@ -24,6 +25,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+pub(crate) use node::Node;
 pub(crate) use walk::Walker;
 
 /// A field that Kuma has and Higuma rejects by name. The field's doc comment is the reason.
@@ -52,10 +54,13 @@ pub(crate) fn generate<T: JsonSchema>() -> Value {
 }
 
 /// Returns the schema of a kind, which is generated on first use.
-pub(crate) fn cached(kind: &'static str, generate: impl FnOnce() -> Value) -> &'static Value {
-    static SCHEMAS: Mutex<BTreeMap<&str, &Value>> = Mutex::new(BTreeMap::new());
+pub(crate) fn cached(kind: &'static str, generate: impl FnOnce() -> Value) -> &'static Node {
+    static SCHEMAS: Mutex<BTreeMap<&str, &Node>> = Mutex::new(BTreeMap::new());
     let mut schemas = SCHEMAS.lock().unwrap_or_else(PoisonError::into_inner);
-    schemas.entry(kind).or_insert_with(|| Box::leak(Box::new(generate())))
+    schemas.entry(kind).or_insert_with(|| {
+        let json = Box::leak(Box::new(generate()));
+        Box::leak(Box::new(Node::new(json)))
+    })
 }
 
 /// Builds the schema of an object from its fields.

@@ -4,10 +4,11 @@
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
 
+use super::node::{Children, Node, Property};
 use super::{formats, zero_value};
 use crate::kind::SpecSource;
 use crate::tags::{self, TagContext, Tags};
-use crate::violation::{MAX_VIOLATIONS, Violation, Violations, excerpt, path};
+use crate::violation::{MAX_VIOLATIONS, Path, Violation, Violations, excerpt, path};
 
 /// Limits for lists, maps and strings whose schema has none.
 const MAX_ITEMS: u64 = 16_384;
@@ -31,8 +32,8 @@ impl Walker {
 
     /// Returns the canonical form of `value`. An invalid value becomes a placeholder, so the result
     /// always deserializes and the rest of the spec can be validated.
-    pub(crate) fn walk(&mut self, schema: &Value, value: &Value, at: &str) -> Value {
-        self.value(schema, value, at).unwrap_or_else(|| placeholder(schema))
+    pub(crate) fn walk(&mut self, schema: &Node, value: &Value, at: &Path<'_>) -> Value {
+        self.value(schema, value, at).unwrap_or_else(|| placeholder(schema.json))
     }
 
     /// Adds the violations of a later pass, except those that a dropped value may have caused.
@@ -50,137 +51,211 @@ impl Walker {
         }
     }
 
-    fn reject(&mut self, at: &str, reason: impl Into<String>) -> Option<Value> {
-        self.violations.add(at, reason);
+    fn reject(&mut self, at: &Path<'_>, reason: impl Into<String>) -> Option<Value> {
+        self.violations.add(at.to_string(), reason);
         self.mark_invalid(at);
         None
     }
 
-    fn mark_invalid(&mut self, at: &str) {
+    fn mark_invalid(&mut self, at: &Path<'_>) {
         if self.invalid.len() < MAX_VIOLATIONS {
-            self.invalid.push(at.to_owned());
+            self.invalid.push(at.to_string());
         }
     }
 
-    fn value(&mut self, schema: &Value, value: &Value, at: &str) -> Option<Value> {
-        if let Some(reason) = schema["x-unsupported"].as_str() {
+    fn value(&mut self, schema: &Node, value: &Value, at: &Path<'_>) -> Option<Value> {
+        if let Some(reason) = schema.unsupported {
             let is_unset = *value == false || value.as_array().is_some_and(Vec::is_empty);
-            return if is_unset { None } else { self.reject(at, unsupported(reason)) };
-        }
-        let checked = match (schema["type"].as_str(), value) {
-            _ if schema["format"] == "percent" => formats::percent(value),
-            _ if schema["format"] == "decimal" => formats::decimal(value),
-            (Some("number"), _) => formats::number(schema, value),
-            _ if schema["format"] == "port-or-name" => formats::port_or_name(value),
-            (None, _) | (Some("boolean"), Value::Bool(_)) => Ok(value.clone()),
-            (Some("object"), Value::Object(fields)) if schema["properties"].is_object() => {
-                let is_empty = fields.values().all(Value::is_null);
-                if is_empty && schema["minProperties"] == 1 && self.source == SpecSource::User {
-                    return self.reject(at, "must have at least one field");
-                }
-                return Some(self.object(schema, fields, at));
+            if is_unset {
+                return None;
             }
-            (Some("object"), Value::Object(entries)) => return self.map(schema, entries, at),
-            (Some("array"), Value::Array(items)) => return self.list(schema, items, at),
+            return self.reject(at, unsupported(reason));
+        }
+
+        match (&schema.children, value) {
+            (Children::Properties(properties), Value::Object(fields)) => {
+                self.object(schema, properties, fields, at)
+            }
+            (Children::Entries(entry_schema), Value::Object(entries)) => {
+                self.map(schema, entry_schema, entries, at)
+            }
+            (Children::Items(item_schema), Value::Array(items)) => {
+                self.list(schema, item_schema, items, at)
+            }
+            _ => match self.scalar(schema, value) {
+                Ok(canonical) => Some(canonical),
+                Err(reason) => self.reject(at, reason),
+            },
+        }
+    }
+
+    /// Returns the canonical form of a value without subschemas, or why it is invalid.
+    fn scalar(&self, schema: &Node, value: &Value) -> Result<Value, String> {
+        match schema.format {
+            Some("percent") => return formats::percent(value),
+            Some("decimal") => return formats::decimal(value),
+            Some("port-or-name") => return formats::port_or_name(value),
+            _ => {}
+        }
+
+        match (schema.type_name, value) {
+            (None, _) | (Some("boolean"), Value::Bool(_)) => Ok(value.clone()),
+            (Some("number"), _) => formats::number(schema.json, value),
             (Some("string"), Value::String(text)) => self.text(schema, text),
             (Some("integer"), Value::Number(number)) => integer(schema, number.as_u64()),
             (Some("integer"), Value::String(text)) if self.is_proto => {
                 integer(schema, text.parse().ok())
             }
             (Some(expected), _) => Err(wrong_type(schema, expected, value)),
-        };
-        checked.map_or_else(|reason| self.reject(at, reason), Some)
-    }
-
-    fn object(&mut self, schema: &Value, fields: &Map<String, Value>, at: &str) -> Value {
-        let properties = schema["properties"].as_object().into_iter().flatten();
-        let (mut canonical, mut known) = (Map::new(), Vec::new());
-        for (name, property) in properties {
-            let mut found = fields.get_key_value(name);
-            let alias = self.is_proto.then(|| snake_case(name)).filter(|alias| alias != name);
-            if let Some(entry) = alias.and_then(|alias| fields.get_key_value(&alias)) {
-                known.push(entry.0);
-                if found.replace(entry).is_some() {
-                    let reason = format!("is specified twice, also as {}", entry.0);
-                    self.reject(&path::field(at, name), reason);
-                }
-            }
-            known.push(name);
-            let is_required =
-                schema["required"].as_array().is_some_and(|all| all.iter().any(|n| n == name));
-            let value = match found.map(|(_, value)| value).filter(|value| !value.is_null()) {
-                Some(value) => self.value(property, value, &path::field(at, name)),
-                None if is_required => self.reject(&path::field(at, name), "must be defined"),
-                None => None,
-            };
-            if value.is_none() && is_required && property["enum"].is_array() {
-                // The other fields of a union depend on this one.
-                self.mark_invalid(at);
-            }
-            let value = value.or_else(|| is_required.then(|| placeholder(property)));
-            canonical.extend(
-                value.filter(|value| *value != property["default"]).map(|v| (name.clone(), v)),
-            );
         }
-        let unknown = fields.keys().filter(|name| !known.contains(name));
-        let room = MAX_VIOLATIONS.saturating_sub(self.unknown.len());
-        self.unknown.extend(unknown.take(room).map(|name| path::field(at, name)));
-        Value::Object(canonical)
     }
 
-    fn map(&mut self, schema: &Value, entries: &Map<String, Value>, at: &str) -> Option<Value> {
-        if entries.len() as u64 > schema["maxProperties"].as_u64().unwrap_or(MAX_ITEMS) {
+    fn object(
+        &mut self,
+        schema: &Node,
+        properties: &[Property],
+        fields: &Map<String, Value>,
+        at: &Path<'_>,
+    ) -> Option<Value> {
+        let is_empty = fields.values().all(Value::is_null);
+        if is_empty && self.source == SpecSource::User && schema.json["minProperties"] == 1 {
+            return self.reject(at, "must have at least one field");
+        }
+
+        let mut canonical = Map::new();
+        for property in properties {
+            if let Some(value) = self.property(property, fields, at)
+                && value != *property.default
+            {
+                canonical.insert(property.name.to_owned(), value);
+            }
+        }
+
+        for name in fields.keys() {
+            if self.unknown.len() < MAX_VIOLATIONS && !self.is_known(properties, name) {
+                self.unknown.push(path::field(&at.to_string(), name));
+            }
+        }
+        Some(Value::Object(canonical))
+    }
+
+    /// Returns the canonical value of one field of the object at `parent`. A required field always has one.
+    fn property(
+        &mut self,
+        property: &Property,
+        fields: &Map<String, Value>,
+        parent: &Path<'_>,
+    ) -> Option<Value> {
+        let at = parent.field(property.name);
+        let mut given = fields.get(property.name);
+        if let Some(alias) = self.alias(property)
+            && let Some(value) = fields.get(alias)
+        {
+            if given.is_some() {
+                self.reject(&at, format!("is specified twice, also as {alias}"));
+            }
+            given = Some(value);
+        }
+
+        let value = match given.filter(|value| !value.is_null()) {
+            Some(value) => self.value(&property.schema, value, &at),
+            None if property.is_required => self.reject(&at, "must be defined"),
+            None => None,
+        };
+        if value.is_some() || !property.is_required {
+            return value;
+        }
+
+        if property.schema.allowed_values.is_some() {
+            // The other fields of a union depend on this one.
+            self.mark_invalid(parent);
+        }
+        Some(placeholder(property.schema.json))
+    }
+
+    /// Returns the other name under which a field is accepted.
+    fn alias<'a>(&self, property: &'a Property) -> Option<&'a str> {
+        if self.is_proto { property.proto_name.as_deref() } else { None }
+    }
+
+    fn is_known(&self, properties: &[Property], name: &str) -> bool {
+        properties
+            .iter()
+            .any(|property| property.name == name || self.alias(property) == Some(name))
+    }
+
+    fn map(
+        &mut self,
+        schema: &Node,
+        entry_schema: &Node,
+        entries: &Map<String, Value>,
+        at: &Path<'_>,
+    ) -> Option<Value> {
+        if entries.len() as u64 > schema.json["maxProperties"].as_u64().unwrap_or(MAX_ITEMS) {
             return self.reject(at, format!("has too many entries ({})", entries.len()));
         }
+
         let mut canonical = Map::new();
         for (key, value) in entries {
-            let value = self.value(&schema["additionalProperties"], value, &path::key(at, key));
-            canonical.extend(value.map(|value| (key.clone(), value)));
+            if let Some(value) = self.value(entry_schema, value, &at.key(key)) {
+                canonical.insert(key.clone(), value);
+            }
         }
         canonical.sort_keys();
         let canonical = Value::Object(canonical);
-        let context = match schema["format"].as_str().filter(|_| self.source == SpecSource::User) {
+
+        let context = match schema.format.filter(|_| self.source == SpecSource::User) {
             Some("tags") => TagContext::Proxy,
             Some("selector") => TagContext::Selector,
             _ => return Some(canonical),
         };
         let tags = Tags::deserialize(&canonical).unwrap_or_default();
-        tags::check(&tags, context, at, &mut self.violations);
+        tags::check(&tags, context, &at.to_string(), &mut self.violations);
         Some(canonical)
     }
 
-    fn list(&mut self, schema: &Value, items: &[Value], at: &str) -> Option<Value> {
-        let (len, max) = (items.len() as u64, schema["maxItems"].as_u64().unwrap_or(MAX_ITEMS));
+    fn list(
+        &mut self,
+        schema: &Node,
+        item_schema: &Node,
+        items: &[Value],
+        at: &Path<'_>,
+    ) -> Option<Value> {
+        let len = items.len() as u64;
+        let max = schema.json["maxItems"].as_u64().unwrap_or(MAX_ITEMS);
         if len > max {
             return self.reject(at, format!("has {len} items; at most {max} are allowed"));
         }
-        if len < schema["minItems"].as_u64().unwrap_or(0) {
+        if len < schema.json["minItems"].as_u64().unwrap_or(0) {
             return self.reject(at, "must have at least one element");
         }
-        let items = items.iter().enumerate();
-        Some(
-            items.map(|(i, item)| self.walk(&schema["items"], item, &path::index(at, i))).collect(),
-        )
+
+        let mut canonical = Vec::with_capacity(items.len());
+        for (index, item) in items.iter().enumerate() {
+            canonical.push(self.walk(item_schema, item, &at.index(index)));
+        }
+        Some(Value::Array(canonical))
     }
 
-    fn text(&self, schema: &Value, text: &str) -> Result<Value, String> {
-        let (len, max) =
-            (text.len() as u64, schema["maxLength"].as_u64().unwrap_or(MAX_TEXT_BYTES));
+    fn text(&self, schema: &Node, text: &str) -> Result<Value, String> {
+        let len = text.len() as u64;
+        let max = schema.max_length.unwrap_or(MAX_TEXT_BYTES);
         if len > max {
             return Err(format!("has {len} bytes; at most {max} are allowed"));
         }
-        if len < schema["minLength"].as_u64().unwrap_or(0) {
+        if len < schema.min_length.unwrap_or(0) {
             return Err("cannot be empty".to_owned());
         }
-        if let Some(values) = schema["enum"].as_array() {
-            if let Some(reason) = schema["x-unsupported-values"][text].as_str() {
-                return Err(format!("{text} {}", unsupported(reason)));
-            }
-            let text = schema["x-aliases"][text].as_str().unwrap_or(text);
-            let found = values.iter().find(|value| *value == text).cloned();
-            return found.ok_or_else(|| format!("{}, not {:?}", one_of(values), excerpt(text)));
+
+        let Some(values) = schema.allowed_values else {
+            return formats::check(schema.json, text, self.source).map(Value::from);
+        };
+        if let Some(reason) = schema.json["x-unsupported-values"][text].as_str() {
+            return Err(format!("{text} {}", unsupported(reason)));
         }
-        formats::check(schema, text, self.source).map(Value::from)
+        let text = schema.json["x-aliases"][text].as_str().unwrap_or(text);
+        let found = values.iter().find(|value| *value == text).cloned();
+        found.ok_or_else(|| format!("{}, not {:?}", one_of(values), excerpt(text)))
     }
 }
 
@@ -194,22 +269,22 @@ fn one_of(values: &[Value]) -> String {
     format!("must be one of {}", values.iter().map(name).collect::<Vec<_>>().join(", "))
 }
 
-fn integer(schema: &Value, number: Option<u64>) -> Result<Value, String> {
-    if let Some(values) = schema["enum"].as_array() {
+fn integer(schema: &Node, number: Option<u64>) -> Result<Value, String> {
+    if let Some(values) = schema.allowed_values {
         return number
             .map(Value::from)
             .filter(|n| values.contains(n))
             .ok_or_else(|| one_of(values));
     }
-    let min = schema["minimum"].as_u64().unwrap_or(0);
-    let max = schema["maximum"].as_u64().unwrap_or(u64::MAX);
+    let min = schema.json["minimum"].as_u64().unwrap_or(0);
+    let max = schema.json["maximum"].as_u64().unwrap_or(u64::MAX);
     let number = number.filter(|number| (min..=max).contains(number));
     number.map(Value::from).ok_or_else(|| format!("must be an integer from {min} to {max}"))
 }
 
-fn wrong_type(schema: &Value, expected: &str, value: &Value) -> String {
+fn wrong_type(schema: &Node, expected: &str, value: &Value) -> String {
     let expected = match expected {
-        "string" if schema["format"] == "duration" => "a duration such as 30s",
+        "string" if schema.format == Some("duration") => "a duration such as 30s",
         "string" => "a string",
         "integer" => "an integer",
         "boolean" => "true or false",
@@ -234,13 +309,4 @@ fn placeholder(schema: &Value) -> Value {
     };
     let names = required.iter().filter_map(Value::as_str);
     names.map(|name| (name, placeholder(&schema["properties"][name]))).collect()
-}
-
-fn snake_case(name: &str) -> String {
-    let mut snake = String::with_capacity(name.len());
-    for c in name.chars() {
-        snake.extend(c.is_ascii_uppercase().then_some('_'));
-        snake.push(c.to_ascii_lowercase());
-    }
-    snake
 }

@@ -31,8 +31,8 @@ pub use spec::{
 };
 
 use crate::kind::{Conf, ParsedSpec, SpecSource, Usage};
-use crate::schema::{self, Walker};
-use crate::violation::{Field, Violations};
+use crate::schema::{self, Node, Walker};
+use crate::violation::{Field, Path, Violations};
 
 pub const MESH_SERVICE: SpecType = SpecType::new::<MeshService>("MeshService");
 pub const MESH_MULTI_ZONE_SERVICE: SpecType =
@@ -63,13 +63,17 @@ impl SpecType {
 
     /// Returns the JSON Schema of the kind's spec, with all subschemas inlined.
     pub fn schema(&self) -> &'static Value {
+        self.root_node().json
+    }
+
+    fn root_node(&self) -> &'static Node {
         schema::cached(self.name, self.generate)
     }
 
     /// Validates a spec and converts it to its canonical form.
     pub fn parse(&self, spec: &Value, source: SpecSource) -> ParsedSpec {
         let mut walker = Walker::new(source, self.is_legacy);
-        let canonical = walker.walk(self.schema(), spec, "");
+        let canonical = walker.walk(self.root_node(), spec, &Path::Root);
         let violations = RefCell::new(Violations::default());
         if source == SpecSource::User {
             (self.validate)(&canonical, Usage::Connection, &Field::root(&violations));

@@ -187,15 +187,20 @@ impl Filter {
 
 impl HeaderModifier {
     fn validate(&self, at: &Field<'_>) {
-        let values = at.each("set", &self.set).chain(at.each("add", &self.add));
-        let values = values.map(|(at, header)| (at.field("name"), &header.name));
-        let removed = at.each("remove", &self.remove).map(|(at, name)| (at, &name.0));
         let mut names = Vec::new();
-        for (at, name) in values.chain(removed) {
-            formats::mutable_header(name).unwrap_or_else(|reason| at.reject(reason));
+        let mut check_name = |name: &str, at: &Field<'_>| {
+            if let Err(reason) = formats::mutable_header(name) {
+                at.reject(reason);
+            }
             let name = name.to_ascii_lowercase();
             at.ensure(!names.contains(&name), "", "is already used by another entry");
             names.push(name);
+        };
+        for (at, header) in at.each("set", &self.set).chain(at.each("add", &self.add)) {
+            check_name(&header.name, &at.field("name"));
+        }
+        for (at, name) in at.each("remove", &self.remove) {
+            check_name(&name.0, &at);
         }
         at.ensure(!names.is_empty(), "", "at least one of set, add or remove must be set");
     }

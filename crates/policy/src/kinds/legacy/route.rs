@@ -156,8 +156,8 @@ impl<'a> Targets<'a> {
     pub(super) fn validate(self, at: &Field<'_>) {
         let Self(split, destination) = self;
         let has_service = |tags: &Tags, at: &Field<'_>| {
-            let at = at.field("destination").key(SERVICE_TAG);
-            at.ensure(tags.contains_key(SERVICE_TAG), "", "tag has to exist");
+            let at = at.field("destination");
+            at.key(SERVICE_TAG).ensure(tags.contains_key(SERVICE_TAG), "", "tag has to exist");
         };
         match (split.is_empty(), destination.is_empty()) {
             (true, true) => return at.reject(r#"requires either "destination" or "split""#),

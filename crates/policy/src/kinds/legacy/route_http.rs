@@ -203,8 +203,9 @@ impl HttpRule {
             "match.headers",
             "cannot be empty",
         );
+        let headers_field = at.field("match.headers");
         for (name, matcher) in headers.iter().flatten() {
-            let at = at.field("match.headers").key(name);
+            let at = headers_field.key(name);
             let is_name = formats::is_header_name(name.strip_prefix(':').unwrap_or(name));
             at.ensure(is_name, "", "the key must be a header name");
             matcher.validate(&at);
