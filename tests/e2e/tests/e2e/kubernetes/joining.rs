@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::pin::pin;
 
 use higuma_e2e::kubernetes::{Cluster, MESH, service};
 use higuma_e2e::*;
@@ -13,21 +14,31 @@ const GUIDE: &str = include_str!("../../../../../docs/guides/kubernetes.md");
 const HTTP_PORT: u16 = 80;
 const TCP_PORT: u16 = 81;
 
-/// Follows the guide in the cluster's current mesh, and removes its pods afterwards.
+/// Installs a zone, and follows the guide in a mesh with mTLS.
 pub(super) async fn check(cluster: &Cluster) -> Result<()> {
+    install(cluster).await?;
+    check_without_mtls(cluster).await?;
+    cluster.apply("mesh.yaml", MESH).await?;
+
     let clients = Clients::deploy(cluster).await?;
     follow_guide(&Namespace::create(cluster, "store").await?, &clients).await?;
     check_forbidden_sidecars(&Namespace::create(cluster, "baseline").await?).await?;
     check_scoped_quota(&Namespace::create(cluster, "scoped").await?).await?;
     check_remaining_sidecar(&Namespace::create(cluster, "remaining").await?).await?;
     check_mixed_service(&Namespace::create(cluster, "mixed").await?, &clients).await?;
-    check_edited_service(&Namespace::create(cluster, "edited").await?, &clients).await?;
-    cluster.run("kubectl delete namespace clients --wait=false").await?;
+    check_edited_service(&Namespace::create(cluster, "edited").await?, &clients).await
+}
+
+async fn install(cluster: &Cluster) -> Result<()> {
+    cluster
+        .run("helm install higuma deploy/chart -n kuma-system --create-namespace --wait")
+        .await?;
+    cluster.wait_for("kubectl get mesh default", "True").await?;
     Ok(())
 }
 
 /// Checks that policies are not reported as enforced in the chart's Mesh, which has no mTLS.
-pub(super) async fn check_without_mtls(cluster: &Cluster) -> Result<()> {
+async fn check_without_mtls(cluster: &Cluster) -> Result<()> {
     let namespace = Namespace::create(cluster, "unenforced").await?;
     let deny = json!({"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}});
     let policies = [
@@ -59,10 +70,7 @@ pub(super) async fn check_without_mtls(cluster: &Cluster) -> Result<()> {
 
 /// Installs a zone, and does the same without mTLS and with MeshServices.
 pub(super) async fn check_all_modes(cluster: &Cluster) -> Result<()> {
-    cluster
-        .run("helm install higuma deploy/chart -n kuma-system --create-namespace --wait")
-        .await?;
-    cluster.wait_for("kubectl get mesh default", "True").await?;
+    install(cluster).await?;
     let clients = Clients::deploy(cluster).await?;
     follow_guide(&Namespace::create(cluster, "plaintext").await?, &clients).await?;
 
@@ -539,16 +547,22 @@ async fn check_requests_in_progress(namespace: &Namespace<'_>, clients: &Clients
     let pod = namespace.kubectl("get pods -l app=slow -o name").await?;
     let pod = pod.trim();
 
+    let mut connection = endpoint.http().await?;
+    let mut call = pin!(connection.get("/call/test"));
+    let (upstream_call, _) = tokio::select! {
+        accepted = listener.accept() => accepted?,
+        response = &mut call => bail!("the call ended before it reached the upstream: {response:?}"),
+    };
+
     // The application responds once its own call has failed.
     let delete_during_call = async {
-        let _call = listener.accept().await?;
+        let _upstream_call = upstream_call;
         namespace.kubectl("delete deployment slow --wait=false").await?;
         let has_run = format!("exec {pod} -c kuma-sidecar -- sh -c 'test -e /tmp/terminating'");
         eventually("the sidecar's hook has run", || namespace.kubectl(&has_run)).await
     };
 
-    let mut connection = endpoint.http().await?;
-    let (response, _) = tokio::try_join!(connection.get("/call/test"), delete_during_call)?;
+    let (response, _) = tokio::try_join!(call, delete_during_call)?;
     ensure!(response.headers.contains_key("connection"), "it stays open: {response:?}");
     Ok(())
 }
