@@ -87,11 +87,11 @@ impl Violations {
 }
 
 /// The position of a value in a spec. It borrows its ancestors and becomes text only when it is
-/// displayed, so a valid spec allocates nothing for its paths.
+/// displayed, so descending into a value does not allocate.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Path<'a> {
     Root,
-    /// The field at the relative path `name`, which may be empty and is never user input.
+    /// The field at the relative path `name`, which may be empty. It is not truncated or sanitized.
     Field {
         parent: &'a Self,
         name: &'a str,

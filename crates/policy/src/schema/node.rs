@@ -1,11 +1,11 @@
-//! The keywords of a JSON Schema in typed form, so that checking a value needs no lookup by name.
+//! A JSON Schema whose most frequently read keywords are extracted once, instead of for each value.
 
 use serde_json::Value;
 
 /// A schema or one of its subschemas.
 #[derive(Debug)]
 pub(crate) struct Node {
-    /// The schema itself, for keywords that few values need.
+    /// The schema itself, for all other keywords.
     pub(crate) json: &'static Value,
     /// The `type`. `None` if the schema allows several types.
     pub(super) type_name: Option<&'static str>,
@@ -40,7 +40,7 @@ pub(super) struct Property {
     /// The name in `snake_case`, if that differs. Proto3 JSON accepts it too.
     pub(super) proto_name: Option<String>,
     pub(super) is_required: bool,
-    /// The value that the canonical form omits. Null if there is none.
+    /// The `default`, or null. A field with this value is omitted from the stored spec.
     pub(super) default: &'static Value,
     pub(super) schema: Node,
 }
