@@ -154,6 +154,24 @@ impl Cluster {
         output.await.inspect(|output| (self.trace)(script, output))
     }
 
+    /// Waits until none of the pods in `selection`, a name or `-l SELECTOR`, is terminating.
+    ///
+    /// Use it after `kubectl delete --wait=false` for the pods of a StatefulSet. kubectl's own wait
+    /// can mistake a pod's replacement for the pod, and then hangs:
+    /// <https://github.com/kubernetes/kubernetes/issues/135562>.
+    pub async fn wait_for_termination(&self, namespace: &str, selection: &str) -> Result<()> {
+        let get_deletion_times = format!(
+            "kubectl -n {namespace} get pods {selection} --ignore-not-found \
+             -o jsonpath={{..deletionTimestamp}}"
+        );
+        eventually("the deleted pods are gone", || async {
+            let times = self.sh(&get_deletion_times).ok().await?.stdout;
+            anyhow::ensure!(times.is_empty(), "pods are terminating until {times}");
+            Ok(())
+        })
+        .await
+    }
+
     /// Starts a command on the VM, with its output in `NAME.log`.
     pub fn spawn(&self, name: &str, script: &str) -> Result<()> {
         (self.trace)(&format!("{script} &"), "");

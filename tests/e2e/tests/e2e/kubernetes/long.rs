@@ -116,7 +116,10 @@ async fn roll_application(cluster: &Cluster) -> Result<()> {
 /// Deletes a pod together with its volume, and waits until its node has been replaced.
 async fn lose_volume(cluster: &Cluster, namespace: &str) -> Result<()> {
     let pod = "higuma-control-plane-0";
-    cluster.run(&format!("kubectl -n {namespace} delete pvc data-{pod} --wait=false; kubectl -n {namespace} delete pod {pod}")).await?;
+    cluster.run(&format!("kubectl -n {namespace} delete pvc data-{pod} --wait=false")).await?;
+    cluster.run(&format!("kubectl -n {namespace} delete pod {pod} --wait=false")).await?;
+    cluster.wait_for_termination(namespace, pod).await?;
+
     let status_command = format!("kubectl -n {namespace} exec {pod} -- higuma cluster status");
     eventually("the node is replaced", || async {
         let status = cluster.sh(&status_command).run().await?;
@@ -162,7 +165,9 @@ async fn failures_cost_no_request() -> Result<()> {
         assert_eq!(cluster.run(failed).await?.trim(), "");
         traffic.check("a rolling update").await?;
 
-        cluster.run(&format!("kubectl -n {GLOBAL} delete pods {CONTROL_PLANE} --now")).await?;
+        let delete = format!("kubectl -n {GLOBAL} delete pods {CONTROL_PLANE} --now --wait=false");
+        cluster.run(&delete).await?;
+        cluster.wait_for_termination(GLOBAL, CONTROL_PLANE).await?;
         change_policy(cluster, 11).await?;
         traffic.check("the deletion of all global pods").await?;
 

@@ -201,7 +201,8 @@ async fn check_quota(cluster: &Cluster) -> Result<()> {
     cluster.run(&call("web", "api")).await?;
 
     // The pods can still reconnect.
-    cluster.run("kubectl -n kuma-system delete pod higuma-control-plane-0").await?;
+    cluster.run("kubectl -n kuma-system delete pod higuma-control-plane-0 --wait=false").await?;
+    cluster.wait_for_termination("kuma-system", "higuma-control-plane-0").await?;
     cluster.wait_for(&failed_check, "--quota namespace/shop.services=LIMIT").await?;
 
     cluster.run("kubectl -n shop delete service wide").await?;
