@@ -258,6 +258,9 @@ impl ClusterPlan {
         let choice = EndpointChoice {
             preference: self.preference(client),
             includes_unmeshed: self.includes_unmeshed,
+            needs_healthy_endpoint: self
+                .panic
+                .is_some_and(|panic| panic.fails || panic.threshold == 0),
         };
         let mut endpoints = subset.endpoints_for(service, choice);
         if service.facts.has_session_affinity && self.balancer == LoadBalancer::default() {

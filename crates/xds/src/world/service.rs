@@ -54,7 +54,8 @@ pub(crate) struct Instance {
     pub(crate) ready: bool,
     /// Its proxy lost contact with the control plane, and may or may not be running.
     pub(crate) silent: bool,
-    /// Whether its pod is terminating, but still serves. The sidecars of this zone try it last.
+    /// Whether its pod is terminating, but still serves. The sidecars of this zone try it last,
+    /// and normally only while the zone has no ready instance.
     pub(crate) terminating: bool,
     /// Whether its proxy has yet to join the mesh.
     pub(crate) starting: bool,

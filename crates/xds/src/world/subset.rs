@@ -44,6 +44,8 @@ pub(crate) struct Subset {
 pub(crate) struct EndpointChoice {
     pub(crate) preference: Option<Preference>,
     pub(crate) includes_unmeshed: bool,
+    /// Whether the client fails its calls while no endpoint is healthy, instead of trying them all.
+    pub(crate) needs_healthy_endpoint: bool,
 }
 
 /// A client's locality policy, with its own value of each affinity tag.
@@ -169,7 +171,7 @@ impl Subset {
             ));
         }
         let name = names::cluster(&service.name, tags).into();
-        let localities = endpoints(service, tags, None, &[], &mut problems);
+        let localities = endpoints(service, tags, &EndpointChoice::default(), &[], &mut problems);
         let endpoints =
             Endpoints { labels: labels(service, tags), ..Endpoints::new(name, localities) };
         let (service, tags, mesh) = (service.name.clone(), tags.clone(), settings.mesh.clone());
@@ -205,7 +207,7 @@ impl Subset {
         let unmeshed =
             if choice.includes_unmeshed { service.unmeshed_subset(&self.tags) } else { Vec::new() };
 
-        let localities = endpoints(service, &self.tags, preference, &unmeshed, &mut Vec::new());
+        let localities = endpoints(service, &self.tags, choice, &unmeshed, &mut Vec::new());
         Arc::new(Endpoints {
             labels: self.endpoints.labels.clone(),
             unmeshed: unmeshed.iter().map(|endpoint| (endpoint.address, endpoint.port)).collect(),
@@ -408,10 +410,11 @@ fn remote_zones(
 fn endpoints(
     service: &Service,
     tags: &Tags,
-    preference: Option<&Preference>,
+    choice: &EndpointChoice,
     unmeshed: &[&Arc<Instance>],
     problems: &mut Vec<Problem>,
 ) -> Localities {
+    let preference = choice.preference.as_ref();
     let all = service.members.instances.values();
     let serving = all.filter(|instance| instance.ready || instance.terminating);
     let mut meshed = Vec::from_iter(serving.filter(|instance| includes(&instance.tags, tags)));
@@ -420,7 +423,16 @@ fn endpoints(
     let egresses = Vec::from_iter(meshed.extract_if(.., |it| has_takeover && it.is_egress()));
 
     let meshed = meshed.into_iter();
-    let local = instances(service, meshed.chain(unmeshed.iter().copied()), problems);
+    let mut local = instances(service, meshed.chain(unmeshed.iter().copied()), problems);
+
+    // As in Kubernetes, a ready instance replaces the terminating ones. They would otherwise get all
+    // calls while it is ejected, although their applications may have exited. A client that needs a
+    // healthy endpoint keeps them, because a new instance has yet to pass its health check.
+    let has_ready_instance = local.values().any(|instance| !instance.is_last_resort());
+    if has_ready_instance && !choice.needs_healthy_endpoint {
+        local.retain(|_, instance| !instance.terminating);
+    }
+
     let matching = matching_sets(service, tags);
     let (remote, scale) = remote_localities(service, tags, &matching, preference, &local, problems);
     let mut localities = local_endpoints(service, &local, scale);

@@ -284,21 +284,6 @@ endpoints:
               proxy: none
       locality:
         zone: east
-    - lbEndpoints:
-      - endpoint:
-          address:
-            socketAddress:
-              address: "10.0.0.4"
-              portValue: 8080
-        healthStatus: DEGRADED
-        loadBalancingWeight: 1
-        metadata:
-          filterMetadata:
-            envoy.transport_socket_match:
-              proxy: none
-      locality:
-        zone: east
-      priority: 1
   left_other_svc_80:
     clusterName: left_other_svc_80
     endpoints:

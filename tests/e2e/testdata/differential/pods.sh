@@ -4,9 +4,16 @@
 
 # Keeps serving after SIGTERM until kube-proxy and DNS have dropped the pod, as is needed without a mesh too.
 run_server() {
-    trap 'sleep 12; exit' TERM
+    trap 'sleep 12; stop_etcd_before_pod; exit' TERM
     touch /run/ready
     wait
+}
+
+# A server can stop listening while its pod is still an endpoint, for example to save its data.
+stop_etcd_before_pod() {
+    if kill %etcd 2>/dev/null; then
+        sleep 10
+    fi
 }
 
 run_applications() {

@@ -221,7 +221,7 @@ impl Sidecar<'_> {
         steps: &mut Vec<Step>,
     ) {
         let (tags, preference) = (&subset(&backend.arrival), cluster.preference(self.dataplane));
-        let choice = EndpointChoice { preference: preference.clone(), includes_unmeshed: false };
+        let choice = EndpointChoice { preference: preference.clone(), ..EndpointChoice::default() };
         let endpoints = service.subset(tags).endpoints_for(service, choice);
         let mut preferred = endpoints.localities.keys().filter(|(priority, _)| *priority == 0);
         let is_own = |zone: &Arc<str>| **zone == *self.world.zone();

@@ -122,26 +122,99 @@ fn silent_proxies_are_tried_last() {
     }
 }
 
+fn unready() -> Resource {
+    let mut proxy = instance();
+    let mut spec: serde_json::Value = proxy.spec.json().unwrap().parse().unwrap();
+    spec["networking"]["inbound"][0]["health"] = serde_json::json!({"ready": false});
+    proxy.spec = higuma_model::Spec::Json(spec.to_string().into());
+    proxy
+}
+
+fn terminating() -> Resource {
+    let mut proxy = unready();
+    proxy.labels.insert(labels::TERMINATING.to_owned(), "serving".to_owned());
+    proxy
+}
+
 #[test]
 fn terminating_pods_are_tried_last() {
-    let unready = || {
-        let mut proxy = instance();
-        let mut spec: serde_json::Value = proxy.spec.json().unwrap().parse().unwrap();
-        spec["networking"]["inbound"][0]["health"] = serde_json::json!({"ready": false});
-        proxy.spec = higuma_model::Spec::Json(spec.to_string().into());
-        proxy
-    };
-    let mut terminating = unready();
-    terminating.labels.insert(labels::TERMINATING.to_owned(), "serving".to_owned());
-
     for (resources, expected) in [
         (vec![unready(), api_ingress("west", 1)], "0 west"),
-        (vec![terminating.clone(), api_ingress("west", 1)], "0 west, 1 east?"),
-        (vec![terminating], "0 east?"),
+        (vec![terminating(), api_ingress("west", 1)], "0 west, 1 east?"),
+        (vec![terminating()], "0 east?"),
     ] {
         let state = snapshot([test_mesh(false)].into_iter().chain(resources));
         assert_eq!(localities(&World::new("east", Loopback::Denied, &state)), expected);
     }
+}
+
+const TERMINATING_POD: &str = "10.0.0.1";
+const REPLACEMENT: &str = "10.0.0.2";
+
+fn meshed_replacement() -> Resource {
+    let api = dataplane("api-2").address(REPLACEMENT).tag("kuma.io/service", "api");
+    api.inbound(80).resource(Owner::zone("east"), 1)
+}
+
+/// Returns a Service with an unmeshed endpoint of `api`, whose `state` is `ready` or `terminating`.
+fn unmeshed_endpoint(address: &str, state: &str) -> Resource {
+    let group = serde_json::json!({state: [format!("{address}:80")]});
+    let unmeshed = serde_json::json!({"meshes": ["default"], "groups": [group]});
+    let spec = serde_json::json!({
+        "addresses": ["10.96.0.2"],
+        "ports": [{"port": 80, "service": "api", "unmeshed": unmeshed}],
+    });
+
+    Resource {
+        key: Key::new(higuma_model::Kind::ClusterService, "", "api.shop"),
+        spec: higuma_model::Spec::Json(spec.to_string().into()),
+        ..instance()
+    }
+}
+
+fn with_passthrough() -> EndpointChoice {
+    EndpointChoice { includes_unmeshed: true, ..EndpointChoice::default() }
+}
+
+/// Returns the addresses that a client gets for `api`, in the order of their priorities.
+fn addresses(resources: [Resource; 2], choice: EndpointChoice) -> Vec<String> {
+    let state = snapshot([test_mesh(false)].into_iter().chain(resources));
+    let world = World::new("east", Loopback::Denied, &state);
+    let service = world.mesh("default").unwrap().service("api").unwrap();
+    let endpoints = service.subset(&Tags::new()).endpoints_for(service, choice);
+
+    endpoints.localities.values().flatten().map(|endpoint| endpoint.address.to_string()).collect()
+}
+
+#[test]
+fn ready_instance_replaces_terminating_pod() {
+    let rollout = [terminating(), meshed_replacement()];
+    assert_eq!(addresses(rollout, EndpointChoice::default()), [REPLACEMENT]);
+
+    let joining = [unmeshed_endpoint(TERMINATING_POD, "terminating"), meshed_replacement()];
+    assert_eq!(addresses(joining, with_passthrough()), [REPLACEMENT]);
+
+    let leaving = [terminating(), unmeshed_endpoint(REPLACEMENT, "ready")];
+    assert_eq!(addresses(leaving, with_passthrough()), [REPLACEMENT]);
+}
+
+#[test]
+fn terminating_pod_stays_while_client_has_no_ready_instance() {
+    let also_terminating = [terminating(), unmeshed_endpoint(REPLACEMENT, "terminating")];
+    assert_eq!(addresses(also_terminating, with_passthrough()), [TERMINATING_POD, REPLACEMENT]);
+
+    let unresponsive = [terminating(), silent(meshed_replacement())];
+    assert_eq!(addresses(unresponsive, EndpointChoice::default()), [TERMINATING_POD, REPLACEMENT]);
+
+    let needs_passthrough = [terminating(), unmeshed_endpoint(REPLACEMENT, "ready")];
+    assert_eq!(addresses(needs_passthrough, EndpointChoice::default()), [TERMINATING_POD]);
+}
+
+#[test]
+fn terminating_pod_stays_for_client_that_needs_healthy_endpoint() {
+    let choice = EndpointChoice { needs_healthy_endpoint: true, ..EndpointChoice::default() };
+    let rollout = [terminating(), meshed_replacement()];
+    assert_eq!(addresses(rollout, choice), [REPLACEMENT, TERMINATING_POD]);
 }
 
 #[test]
