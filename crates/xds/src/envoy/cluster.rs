@@ -28,7 +28,7 @@ use super::{forward_proxy, health, internal, protocol, tls};
 use crate::config::{Encoded, NamedResource, References, digest};
 use crate::names;
 use crate::plan::{ClusterPlan, Discovery, HttpPool, HttpVersion, Server};
-use crate::world::{Endpoint, Endpoints};
+use crate::world::{Endpoint, Endpoints, UnmeshedUse};
 
 /// Envoy's default.
 const DEFAULT_IDLE_TIMEOUT: Limit = Limit::After(Duration::from_secs(3600));
@@ -493,6 +493,10 @@ pub(super) fn endpoints(plan: &Endpoints) -> Arc<Encoded> {
             if plan.unmeshed.contains(&address) {
                 let metadata = &mut encoded.metadata.get_or_insert_default().filter_metadata;
                 metadata.insert(SOCKET_MATCH_NAMESPACE.to_owned(), unmeshed_label());
+
+                if plan.unmeshed_use == UnmeshedUse::CallUnchecked {
+                    health::exempt_from_check(&mut encoded);
+                }
             }
             encoded
         };

@@ -4,6 +4,7 @@ use envoy_types::pb::envoy::config::cluster::v3 as pb;
 use envoy_types::pb::envoy::config::common::matcher::v3::{MatchPredicate, match_predicate};
 use envoy_types::pb::envoy::config::core::v3 as core;
 use envoy_types::pb::envoy::config::core::v3::health_check::{self as check, HealthChecker};
+use envoy_types::pb::envoy::config::endpoint::v3::LbEndpoint;
 use envoy_types::pb::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
 use envoy_types::pb::envoy::extensions::health_check::event_sinks::file::v3::HealthCheckEventFileSink;
 use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_options;
@@ -48,6 +49,13 @@ pub(super) fn configure(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
             HealthProbe::Grpc { authority, .. } if !authority.is_empty() => {}
             HealthProbe::Http { .. } | HealthProbe::Grpc { .. } => check_by_dns_name(cluster),
         }
+    }
+}
+
+/// Makes Envoy send no health check to an endpoint, and consider it healthy.
+pub(super) fn exempt_from_check(endpoint: &mut LbEndpoint) {
+    if let Some(HostIdentifier::Endpoint(endpoint)) = &mut endpoint.host_identifier {
+        endpoint.health_check_config.get_or_insert_default().disable_active_health_check = true;
     }
 }
 

@@ -16,7 +16,9 @@ use higuma_policy::{Protocol, Selection};
 use super::{Address, Server};
 use crate::names;
 use crate::proxy::Proxy;
-use crate::world::{EndpointChoice, Endpoints, Preference, Service, ServiceFacts, Subset};
+use crate::world::{
+    EndpointChoice, Endpoints, Preference, Service, ServiceFacts, Subset, UnmeshedUse,
+};
 
 /// How many clusters it takes to use all connections of an ingress or an egress. This also ends a forwarding loop.
 const CONNECTION_SHARES: u32 = 4;
@@ -257,7 +259,7 @@ impl ClusterPlan {
     ) -> Arc<Endpoints> {
         let choice = EndpointChoice {
             preference: self.preference(client),
-            includes_unmeshed: self.includes_unmeshed,
+            unmeshed: self.unmeshed_use(),
             needs_healthy_endpoint: self
                 .panic
                 .is_some_and(|panic| panic.fails || panic.threshold == 0),
@@ -267,6 +269,20 @@ impl ClusterPlan {
             endpoints = endpoints.pinned_for(&client.networking.address);
         }
         if names::is_mirror(&self.name) { endpoints.for_mirror() } else { endpoints }
+    }
+
+    /// Health checks use HTTP/1.1, because an HTTP/2 server could answer with gigabytes of compressed
+    /// headers. A proxy accepts both versions, but an unmeshed HTTP/2 server would fail every check.
+    fn unmeshed_use(&self) -> UnmeshedUse {
+        if !self.includes_unmeshed {
+            return UnmeshedUse::Omit;
+        }
+
+        let probe = self.health_check.as_ref().map(|check| &check.probe);
+        let has_http_check =
+            matches!(probe, Some(HealthProbe::Http { .. } | HealthProbe::Grpc { .. }));
+        let speaks_http2 = self.http.is_some_and(|pool| pool.accepts_http2());
+        if has_http_check && speaks_http2 { UnmeshedUse::CallUnchecked } else { UnmeshedUse::Call }
     }
 
     /// Returns a cluster that connects to the original destination of a redirected connection.

@@ -60,7 +60,7 @@ pub(crate) use pods::PodsByPorts;
 pub(crate) use service::{Instance, MeshSettings, Service, ServiceFacts, includes};
 pub(crate) use sni_routes::{Demand, Fallback, SniRoute};
 pub(crate) use subset::{
-    Endpoint, EndpointChoice, Endpoints, Preference, Subset, remote_endpoints,
+    Endpoint, EndpointChoice, Endpoints, Preference, Subset, UnmeshedUse, remote_endpoints,
 };
 
 use crate::plan::PlanCache;

@@ -43,9 +43,19 @@ pub(crate) struct Subset {
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct EndpointChoice {
     pub(crate) preference: Option<Preference>,
-    pub(crate) includes_unmeshed: bool,
+    pub(crate) unmeshed: UnmeshedUse,
     /// Whether the client fails its calls while no endpoint is healthy, instead of trying them all.
     pub(crate) needs_healthy_endpoint: bool,
+}
+
+/// How a client uses the endpoints that have no proxy.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub(crate) enum UnmeshedUse {
+    #[default]
+    Omit,
+    Call,
+    /// Calls them, but exempts them from its health check.
+    CallUnchecked,
 }
 
 /// A client's locality policy, with its own value of each affinity tag.
@@ -65,6 +75,7 @@ pub(crate) struct Endpoints {
     pub(crate) labels: BTreeMap<(IpAddr, u16), Vec<String>>,
     /// The endpoints that have no proxy, and are called in plaintext.
     pub(crate) unmeshed: BTreeSet<(IpAddr, u16)>,
+    pub(crate) unmeshed_use: UnmeshedUse,
     /// The share of healthy endpoints below which traffic spills over, in parts per million.
     pub(crate) failover_threshold: Option<u32>,
     /// The lazily encoded EDS resource.
@@ -80,6 +91,7 @@ impl Endpoints {
             localities,
             labels: BTreeMap::new(),
             unmeshed: BTreeSet::new(),
+            unmeshed_use: UnmeshedUse::Omit,
             failover_threshold: None,
             encoded: OnceLock::new(),
             mirror: OnceLock::new(),
@@ -90,6 +102,7 @@ impl Endpoints {
         Self {
             labels: self.labels.clone(),
             unmeshed: self.unmeshed.clone(),
+            unmeshed_use: self.unmeshed_use,
             failover_threshold: self.failover_threshold,
             ..Self::new(name, self.localities.clone())
         }
@@ -204,13 +217,16 @@ impl Subset {
 
     fn choose(&self, service: &Service, choice: &EndpointChoice) -> Arc<Endpoints> {
         let preference = choice.preference.as_ref();
-        let unmeshed =
-            if choice.includes_unmeshed { service.unmeshed_subset(&self.tags) } else { Vec::new() };
+        let unmeshed = match choice.unmeshed {
+            UnmeshedUse::Omit => Vec::new(),
+            UnmeshedUse::Call | UnmeshedUse::CallUnchecked => service.unmeshed_subset(&self.tags),
+        };
 
         let localities = endpoints(service, &self.tags, choice, &unmeshed, &mut Vec::new());
         Arc::new(Endpoints {
             labels: self.endpoints.labels.clone(),
             unmeshed: unmeshed.iter().map(|endpoint| (endpoint.address, endpoint.port)).collect(),
+            unmeshed_use: choice.unmeshed,
             failover_threshold: preference.map(|preference| preference.locality.threshold),
             ..Endpoints::new(self.endpoints.name.clone(), localities)
         })

@@ -19,6 +19,14 @@ apiVersion: kuma.io/v1alpha1
 kind: MeshTrafficPermission
 metadata: {name: all, namespace: kuma-system}
 spec: {from: [{targetRef: {kind: Mesh}, default: {action: Allow}}]}
+---
+apiVersion: kuma.io/v1alpha1
+kind: MeshHealthCheck
+metadata: {name: etcd, namespace: kuma-system}
+spec:
+  to:
+  - targetRef: {kind: MeshService, name: etcd-checked_servers_svc_2379}
+    default: {interval: 2s, noTrafficInterval: 2s, failTrafficOnPanic: true, grpc: {}}
 END
     await kubectl apply -f mesh.yaml
     kubectl wait --for=condition=Converged --timeout=200s -f mesh.yaml
@@ -89,6 +97,7 @@ servers() {
         {name: https, port: 443, targetPort: 8443, appProtocol: https}'
     service etcd-dual 'app: applications' '{name: http, port: 80, targetPort: 2383, appProtocol: http},
         {name: grpc, port: 2383, appProtocol: grpc}'
+    service etcd-checked 'app: applications' '{port: 2379, appProtocol: grpc}'
     service dns 'app: applications' '{name: udp, port: 53, protocol: UDP}, {name: tcp, port: 53}'
 
     local http='name: http, port: 80, targetPort: http, appProtocol: http'

@@ -131,6 +131,12 @@
   call: etcdctl --endpoints etcd.$DOMAIN:2379 --dial-timeout 20s --command-timeout 20s put key value
   expect: OK
 
+# Its MeshHealthCheck fails all calls while no instance is healthy.
+- name: etcd-grpc-with-health-check
+  only: kubernetes
+  call: etcdctl --endpoints etcd-checked.$DOMAIN:2379 --dial-timeout 20s --command-timeout 20s put key value
+  expect: OK
+
 - name: http-on-port-shared-with-grpc
   only: kubernetes
   call: http etcd-dual.$DOMAIN/version | grep -o etcdserver

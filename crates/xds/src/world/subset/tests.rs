@@ -173,7 +173,7 @@ fn unmeshed_endpoint(address: &str, state: &str) -> Resource {
 }
 
 fn with_passthrough() -> EndpointChoice {
-    EndpointChoice { includes_unmeshed: true, ..EndpointChoice::default() }
+    EndpointChoice { unmeshed: UnmeshedUse::Call, ..EndpointChoice::default() }
 }
 
 /// Returns the addresses that a client gets for `api`, in the order of their priorities.
