@@ -175,7 +175,15 @@ pub(crate) async fn write(store: &Store, transaction: &Transaction) -> u64 {
 }
 
 /// Waits until all `stores` follow the same one of them, and returns its ID.
+///
+/// A new member follows the founder from its first heartbeat, but cannot campaign before the log
+/// has told it the membership. This waits for that too, so that the leader can be replaced.
 pub(crate) async fn agreed_leader(stores: &BTreeMap<u64, Store>) -> u64 {
+    for store in stores.values() {
+        let last_index = async || store.local_state().last_index;
+        poll_until("the first entries", TIMEOUT, last_index, |index| *index > 0).await.unwrap();
+    }
+
     let known_leaders = async || stores.values().map(Store::leader).collect::<BTreeSet<_>>();
     let is_agreed = |leaders: &BTreeSet<Option<u64>>| {
         leaders.len() == 1 && leaders.iter().flatten().any(|leader| stores.contains_key(leader))
